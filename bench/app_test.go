@@ -51,8 +51,9 @@ func BenchmarkCopyFailover(b *testing.B) {
 	report(b, "… → all three instances are running", several)
 }
 
-// firstTrue returns a channel that receives the time at which is first returns true. It polls
-// concurrently, because a request to a dead server blocks for a long time.
+// firstTrue polls a condition and returns a channel that receives the time at which the condition
+// first holds. The polls run concurrently, because a request to a dead server blocks for a long
+// time.
 func firstTrue(is func() bool) <-chan time.Time {
 	found := make(chan time.Time, 1)
 	go func() {

@@ -199,8 +199,8 @@ func (r scaleRun) loseRack() {
 	r.row("… the rack returns after all", "%.1f s, at most %d writes/s", time.Since(began).Seconds(), r.Peak())
 }
 
-// faults injects the same faults as sim's TestFaults, at a scale where a plan is long enough to be
-// interrupted.
+// faults injects the same faults as sim's TestFaults, in a cluster large enough that the leader can
+// be killed partway through applying a plan.
 func (r scaleRun) faults() {
 	if *voters > 3 {
 		must(r.b, r.KillVoter(r.ctx))
@@ -263,7 +263,8 @@ func (r scaleRun) loseLeader() {
 }
 
 // realServer joins a real argon daemon without workloads, then makes it a relay without followers.
-// This measures the cost of its loops on a catalog of this size.
+// It measures the CPU and memory that the daemon's background loops need for a catalog of this
+// size.
 func (r scaleRun) realServer() {
 	c := harness.Up(r.b, devcluster.Options{Servers: 1, Unformed: true})
 	s := c.S(1)

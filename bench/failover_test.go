@@ -91,7 +91,8 @@ func guestElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) *
 	return waitForGuest(b, c, func(s *devcluster.Server, _ int) bool { return s != home })
 }
 
-// waitForGuest waits for a guest process for which counts returns true, and returns its server.
+// waitForGuest waits for a guest process that satisfies the given predicate, and returns the server
+// that runs it.
 func waitForGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Server, pid int) bool) *devcluster.Server {
 	b.Helper()
 	deadline := time.Now().Add(harness.Timeout)

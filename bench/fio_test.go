@@ -42,10 +42,10 @@ type target struct {
 	guest *guest
 }
 
-// result holds the results of one fio run. Latencies are in microseconds and are measured from the
-// end of submission, except for whole, which includes submission because a virtual disk does much
-// of its work then. cpu is the CPU time, in seconds per 10,000 operations, of fio and the processes
-// that serve the target.
+// result holds the results of one fio run. Latencies are in microseconds and exclude submission
+// time. The exception is p50Total, which includes it, because a virtual disk does much of its work
+// during submission. cpu is the CPU time of fio and of the processes that serve the target, in
+// seconds per 10,000 operations.
 type result struct{ iops, p50, whole, p99, longest, cpu float64 }
 
 func compareIOPS(a, b result) int { return cmp.Compare(a.iops, b.iops) }

@@ -80,9 +80,8 @@ func runsElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) bo
 }
 
 // BenchmarkLosses fails the server that runs a machine, -rounds times for each kind of failure, and
-// measures the time until QEMU runs on another server. A restored server is needed again
-// immediately: in the next round, the etcd leader has quorum only if it can communicate with that
-// server.
+// measures the time until QEMU runs on another server. Each round depends on the server that the
+// previous round restored: the etcd leader has quorum only if it can communicate with that server.
 func BenchmarkLosses(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true, Disk: 2 << 30})

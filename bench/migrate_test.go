@@ -19,7 +19,8 @@ var (
 
 // BenchmarkMigration live-migrates a 256 MiB machine around three servers while the guest runs its
 // counter and hashes its disk. It measures the downtime by the servers' clocks and as reported by
-// QEMU, and the slowest block by the guest's clock.
+// QEMU. It also measures, by the guest's clock, the longest time that the guest took to process one
+// disk block.
 func BenchmarkMigration(b *testing.B) {
 	c := harness.Up(b, devcluster.Options{Servers: 3})
 	s := c.S(1)

@@ -65,7 +65,7 @@ func BenchmarkSilence(b *testing.B) {
 	b.Logf("| connections held | 1 | broken: 0 | lines sent: %d |", n)
 }
 
-// sendLines sends one line at a time until the returned function is called, which returns the
+// sendLines sends lines on conn in the background. The returned function stops it and returns the
 // number of lines sent. A broken connection fails the benchmark.
 func sendLines(b *testing.B, conn net.Conn) func() int {
 	stop, sent := make(chan struct{}), make(chan int)
@@ -138,7 +138,7 @@ func BenchmarkGuests(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// zerosMiB is the size of the file that quiet guests serve.
+// zerosMiB is the size of the file that a guest started by quietGuest serves.
 const zerosMiB = 32
 
 // quietGuest starts a machine that serves a file. It removes dd from the guest, which stops the

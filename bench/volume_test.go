@@ -39,7 +39,7 @@ var (
 
 var loads = []load{
 	{name: "4k random write, 1 at a time", rw: "randwrite", block: "4k", depth: 1},
-	{name: "4k random write, 16 at a time", rw: "randwrite", block: "4k", depth: 16}, // QEMU's maximum
+	{name: "4k random write, 16 at a time", rw: "randwrite", block: "4k", depth: 16}, // the maximum queue depth that QEMU uses
 	manyWrites,
 	{name: "4k write + flush, 1 at a time", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}},
 	{name: "4k write + flush, beside a stream", rw: "randwrite", block: "4k", depth: 1, more: []string{"--fsync=1"}, background: &stream},
@@ -51,9 +51,10 @@ var loads = []load{
 	{name: "4k random write, 32 at a time, after those reads", rw: "randwrite", block: "4k", depth: 32},
 }
 
-// BenchmarkVolume compares a two-replica volume, accessed on its primary, with a file on the same
-// disk that is accessed with direct I/O and, if Ceph is installed, with a two-replica RBD image.
-// All targets are prefilled, and each round measures them in turn.
+// BenchmarkVolume measures a two-replica volume that is accessed on its primary. It compares the
+// volume with a file on the same disk that is accessed with direct I/O. If Ceph is installed, it
+// also compares it with a two-replica RBD image. All targets are prefilled, and each round measures
+// them in turn.
 func BenchmarkVolume(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
@@ -174,8 +175,9 @@ func emptyFile(b *testing.B) string {
 	return file
 }
 
-// nbdkit returns a baseline for any backend behind an NBD socket. Its file plugin keeps one copy in
-// the page cache without using the network, and its null plugin does nothing.
+// nbdkit returns a target that shows the baseline cost of any backend behind an NBD socket. The
+// file plugin keeps one copy of the data in the page cache and uses no network. The null plugin
+// does nothing.
 func nbdkit(b *testing.B, plugin string, args ...string) target {
 	socket := filepath.Join(b.TempDir(), "socket")
 	return startNBDServer(b, "nbdkit "+plugin, socket, append([]string{"nbdkit", "--foreground", "--unix", socket, plugin}, args...)...)

@@ -30,8 +30,8 @@ const (
 
 const (
 	dialTimeout = 5 * time.Second
-	// A server that does not answer a ping in time is considered dead, so that streams fail instead
-	// of blocking forever.
+	// An idle connection is pinged after pingAfter. A server that does not answer within
+	// pingTimeout is considered dead, so that streams fail instead of blocking forever.
 	pingAfter   = 10 * time.Second
 	pingTimeout = 5 * time.Second
 )

@@ -69,7 +69,7 @@ func (c *Client) RenewCredentials(ctx context.Context, old *Credentials) (*Crede
 	return c.certify(ctx, &argonv1.IssueClientCertificateRequest{Name: pair.Leaf.Subject.CommonName, Ttl: durationpb.New(max(life, 0).Truncate(time.Second))}, key)
 }
 
-// backdate is how long before its issue a certificate becomes valid.
+// backdate is how far before the time of issue the cluster sets a certificate's NotBefore.
 const backdate = 24 * time.Hour
 
 func (c *Client) requestCredentials(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*Credentials, error) {
@@ -119,7 +119,8 @@ func LoadCredentials(dir string) (*Credentials, error) {
 		}
 		*f.into = data
 	}
-	// Without a server list, the caller must specify a server.
+	// Ignore the error: the server list is optional, and without it the caller must specify a
+	// server.
 	c.Servers, _ = LoadServers(dir)
 	return c, nil
 }

@@ -8,9 +8,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// DetailOf returns the machine-readable detail of an error from a server: the reason code, and the
-// object concerned. It returns nil for other errors, such as an [UnreachableError]. The reason of a
-// nil detail is unspecified.
+// DetailOf returns the machine-readable detail of an error from a server: the reason code and the
+// object concerned. It returns nil for other errors, such as an [UnreachableError]. Calling
+// GetReason on a nil detail is safe, and returns ERROR_REASON_UNSPECIFIED.
 //
 //	client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_NOT_FOUND
 func DetailOf(err error) *argonv1.ErrorDetail {

@@ -14,9 +14,9 @@ import (
 // Lock is a distributed lock that is held until it is unlocked or lost. If the instance's server is
 // partitioned from the cluster, another instance may acquire the lock.
 type Lock struct {
-	// Number is a fencing token, greater than that of every previous holder. A protected resource
-	// that rejects lower numbers is safe from an instance that keeps running without noticing that
-	// it has lost the lock.
+	// Number is a fencing token, greater than that of every previous holder. An instance may keep
+	// running without noticing that it has lost the lock. To guard against that, a protected
+	// resource should reject any request with a lower number than the highest it has seen.
 	Number int64
 	held   context.Context
 	cancel context.CancelFunc

@@ -1,5 +1,6 @@
-// Command maker makes what a container runs in: see maker.Run. Argon has it within itself, and
-// does the same as `argon setup`; alone, it begins much sooner.
+// Command setup prepares the environment in which a container runs; see setup.Run. It is embedded
+// in the argon binary and does the same as `argon setup`, but starts much faster as a separate
+// executable.
 package main
 
 import (

@@ -1,5 +1,5 @@
-// Command keeper runs one container: see container.RunShim. Argon has it within itself, and
-// does the same as `argon shim`; alone, it has a small part of the memory.
+// Command shim runs one container; see container.RunShim. It is embedded in the argon binary and
+// does the same as `argon shim`, but uses far less memory as a separate executable.
 package main
 
 import (
@@ -12,8 +12,8 @@ import (
 )
 
 func main() {
-	// The shim exits only when its container does. The signals are caught rather than ignored
-	// because the container would inherit an ignored disposition.
+	// The shim exits only when its container does, so SIGINT and SIGTERM must not stop it. They are
+	// caught rather than ignored, because the container would inherit an ignored disposition.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGINT, syscall.SIGTERM)
 	if err := container.RunShim(os.Args[1:], os.Stderr); err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -40,7 +40,7 @@ type Options struct {
 	Tick time.Duration
 	// StartLimit is the maximum number of concurrent guest starts. Zero means no limit.
 	StartLimit int
-	// Passed is called with the duration of each reconcile pass. It may be nil.
+	// Passed is called after each reconcile pass with its duration. It may be nil.
 	Passed func(time.Duration)
 	Log    *slog.Logger
 }

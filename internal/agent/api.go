@@ -48,5 +48,5 @@ func (a *Agent) ReplicaFound(volumeID string, replicaID uint32) {
 // Leave prepares a graceful stop of the server. See shutdown.Coordinator.Leave.
 func (a *Agent) Leave(ctx context.Context, timeout time.Duration) { a.shutdown.Leave(ctx, timeout) }
 
-// Arrive lifts the drain that Leave set before the last stop.
+// Arrive undrains the server if Leave drained it before the last shutdown.
 func (a *Agent) Arrive(ctx context.Context) error { return a.shutdown.Undrain(ctx) }

@@ -333,7 +333,7 @@ func TestSuspendAndResume(t *testing.T) {
 		if got := st.Machines.Get("m").GetRun().GetResume().GetCheckpointId(); got != id || w.guests() != 0 {
 			t.Fatalf("suspended to checkpoint %q; %d guests running", got, w.guests())
 		}
-		w.hosts[m.GetAssignment().GetServerId()].kill() // This must have no effect.
+		w.hosts[m.GetAssignment().GetServerId()].kill() // Restarting the former server must not affect the suspended machine.
 		w.hosts[m.GetAssignment().GetServerId()].start()
 		if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
 			m.Run.Desired = wantRunning

@@ -268,7 +268,8 @@ func TestGuestThatHangsIsStopped(t *testing.T) {
 }
 
 // testForcedStop checks that an unresponsive guest is killed on a forced stop and after the stop
-// timeout. begun blocks until the graceful stop has started.
+// timeout. spoil makes the guest unresponsive, and begun blocks until the graceful stop has
+// started.
 func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 	for name, change := range map[string]func(*argonv1.Machine){
 		"force stop":   func(m *argonv1.Machine) { m.Run.ForceStop = true },
@@ -522,8 +523,8 @@ func (c *waitingContext) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
-// A maintenance attachment, however long it lasts, yields to a user on another server. Maintenance
-// resumes afterwards.
+// A volume that is attached only for maintenance, such as a long scrub, is released when another
+// server wants to connect it. Maintenance resumes afterwards.
 func TestMaintenanceYieldsToConnect(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")
@@ -699,9 +700,9 @@ func TestEvacuationKeepsTheLastReplica(t *testing.T) {
 	w.waitRunning(m.GetAssignment().GetEpoch())
 }
 
-// A failed disk blocks nothing. Its server reports the failure, and its replicas are rebuilt
-// elsewhere. The old replicas are removed from the records immediately, and from the disk once it
-// recovers.
+// A failed disk does not block other work. Its server reports the failure, and its replicas are
+// rebuilt elsewhere. The old replicas are removed from the records immediately, and from the disk
+// once the disk recovers.
 func TestBadDisk(t *testing.T) {
 	w := newWorld(t, "a", "b", "c")
 	w.create(2, "a", "b")

@@ -12,8 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/confined"
 )
 
-// confinedStore returns the catalog as a confined server reaches it, until ctx ends. Hosts use it so
-// that every write of the agent passes the voters' rules: a field without a rule fails its test.
+// confinedStore returns a catalog store that goes through a voter's gateway, as on a confined
+// server. The store works until ctx is done. The test hosts use it so that every write by the agent
+// is checked against the voters' authorization rules; writing a field that no rule allows fails the
+// test.
 func (w *world) confinedStore(ctx context.Context, wg *sync.WaitGroup, serverID string) *catalog.Store {
 	w.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

@@ -97,8 +97,9 @@ func TestClockIsSetAfterDiskStall(t *testing.T) {
 	w.untilHosts("guest clock set", func(*host) bool { return g.ClockSet() > 0 })
 }
 
-// Changes that are pending until the next start do not apply to a migration target, which could not
-// load the source's memory otherwise. Port changes apply while the guest runs.
+// Spec changes that take effect only at the next start are not applied to the guest on a migration
+// target, because that guest could then not load the source's memory. Port changes apply while the
+// guest runs.
 func TestSpecChangeWhileRunning(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")

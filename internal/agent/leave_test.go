@@ -28,7 +28,8 @@ func TestShutDown(t *testing.T) {
 	w.until("running again", func(*catalog.State) bool { return w.guests() == 1 })
 }
 
-// A stopping server without machines hands its vote over first, and reports what it cannot make safe.
+// A stopping server that has no machines first hands its vote over to another server. It then
+// records an event about any risk that remains, such as a volume with no in-sync replica elsewhere.
 func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	setRole := func(id string, role argonv1.VoterRole) {
@@ -57,7 +58,8 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	setRole("b", argonv1.VoterRole_VOTER_ROLE_VOTER)
 	setRole("a", argonv1.VoterRole_VOTER_ROLE_CLIENT)
 	<-left
-	// Had Leave not waited for the vote, the event would name quorum first.
+	// If Leave had not waited for the vote handover, the event would mention the loss of quorum
+	// first.
 	if got, want := w.awaitEvent("server", "a", "unsafe-shutdown"), "stops although volume v has no in-sync replica on another active server"; got != want {
 		t.Errorf("event message = %q, want %q", got, want)
 	}

@@ -89,8 +89,8 @@ func TestMigrationThereAndBack(t *testing.T) {
 	w.awaitMachineEvent("machine-migrated")
 }
 
-// Each participant fails at each step of a migration. Two guests never run at the same time, and in
-// the end one does.
+// The test injects a failure of each participant at each step of a migration. Two guests must never
+// run at the same time, and exactly one guest must be running at the end.
 func TestMigrationFailsAtEachStep(t *testing.T) {
 	broken := errors.New("broken")
 	for _, step := range []string{"send", "finish", "finished"} {
@@ -239,7 +239,8 @@ func TestMigrationRefusedByTarget(t *testing.T) {
 	w.awaitMachineEvent("machine-migration-failed")
 }
 
-// A refusal by the target counts as a failure of the source's drain, which otherwise retries forever.
+// A migration that the target refuses counts as a failed migration of the source server's drain.
+// Otherwise the drain would retry it forever.
 func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	w.create(2, "a", "b")

@@ -14,7 +14,7 @@ func TestStartLimit(t *testing.T) {
 	w := newEmptyWorld(t)
 	w.startLimit = 1
 	w.join("a")
-	t.Cleanup(func() { // Like kill, which supports only hosts with one machine.
+	t.Cleanup(func() { // Do the same as host.kill, which cannot be used because it supports only hosts with one machine.
 		w.hosts["a"].stop()
 		<-w.hosts["a"].done
 		w.hosts["a"].hypervisor.KillAll()

@@ -38,7 +38,7 @@ import (
 
 const gib = 1 << 30
 
-// world is the test cluster.
+// testCluster is a cluster of simulated hosts that share a real catalog.
 type world struct {
 	t       *testing.T
 	catalog *agenttest.Catalog
@@ -52,8 +52,8 @@ type world struct {
 	content   map[string]*volumetest.MemDevice // by volume; holds checkpoint memory
 	// rolledBack holds the snapshot to which each volume was last rolled back.
 	rolledBack map[string]uint32
-	// atInstant, if set, is called while a guest is paused for a snapshot. If lateDisks is set, the
-	// snapshots are left pending.
+	// atInstant, if set, is called while a guest is paused for a group snapshot. If lateDisks is
+	// set, the group's snapshots are left pending instead of being marked ready.
 	atInstant func() error
 	lateDisks bool
 	// atWake, if set, is called after a guest has been restored from its saved memory.
@@ -65,7 +65,7 @@ type world struct {
 	startLimit int
 }
 
-// newEmptyWorld returns a cluster with a catalog but no hosts or controller.
+// newEmptyTestCluster returns a cluster with a catalog but no hosts or controller.
 func newEmptyWorld(t *testing.T) *world {
 	t.Helper()
 	c := agenttest.NewCatalog(t)
@@ -206,8 +206,8 @@ func (w *world) awaitEvent(kind, name, reason string) (message string) {
 	return w.catalog.AwaitEvent(kind, name, reason)
 }
 
-// host is a simulated server. It holds the state that outlives the daemon, and the daemon while it
-// runs.
+// host is a simulated server. It holds both the state that outlives a daemon, such as disks and
+// guests, and the running daemon's state.
 type host struct {
 	// passes counts the agent's reconcile passes.
 	passes atomic.Int64
@@ -218,7 +218,7 @@ type host struct {
 	replicas map[string][]uint32
 	contents map[string]*contents
 	images   map[string]bool
-	used     uint64 // of 50 GiB
+	used     uint64 // used disk space in bytes, out of 50 GiB
 	// badDisk is the reason why the disk is unusable. leftovers lists the replicas to delete once
 	// it recovers.
 	badDisk   string
@@ -230,7 +230,7 @@ type host struct {
 
 	hypervisor fake.Hypervisor
 	plain      bool          // the hypervisor has no optional capabilities
-	tick       time.Duration // for daemons that are started later
+	tick       time.Duration // reconcile interval of daemons that are started from now on
 	agent      *Agent
 	lease      clientv3.LeaseID
 	crashed    *atomic.Bool // the daemon was killed and must have no further effect
@@ -304,7 +304,7 @@ func (h *host) kill() {
 	}
 }
 
-// catchUp waits until the host's own view has caught up with the world's.
+// catchUp waits until the host's own catalog view has caught up with the test cluster's view.
 func (h *host) catchUp() {
 	h.world.t.Helper()
 	if err := h.agent.View.WaitFor(h.world.t.Context(), h.world.view.State().Revision); err != nil {
@@ -320,7 +320,8 @@ func (h *host) guest() *fake.Guest {
 	return nil
 }
 
-// hostHypervisor calls the world's hooks for its guests.
+// hostHypervisor is a fake hypervisor that calls the test cluster's atWake hook after restoring a
+// guest.
 type hostHypervisor struct {
 	*fake.Hypervisor
 	world *world
@@ -441,8 +442,9 @@ func (r *fakeReplicas) RemoveLeftover(l replica.Leftover) error {
 	return nil
 }
 
-// contents describes a simulated replica: the remaining steps to flatten its base, its snapshots,
-// and the remaining steps to compact deleted snapshots.
+// contents describes a simulated replica. base is the number of Flatten calls left until the
+// replica no longer needs its base, and toCompact is the number of Compact calls left until the
+// space of its deleted snapshots is reclaimed.
 type contents struct {
 	inUse     uint32 // a snapshot that cannot be deleted
 	base      int

@@ -92,7 +92,8 @@ func floatingIPClaims() claims[*argonv1.FloatingIP] {
 	}
 }
 
-// changeClaims adds the claim operations for creating or deleting a record.
+// changeClaims adds to c the operations that acquire a record's claims on creation, or release them
+// on deletion.
 func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
 		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), noPrefix: true, refused: conflict})

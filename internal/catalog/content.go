@@ -13,12 +13,13 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// The large fields of a machine's cloud-init configuration are stored under a separate key,
-// addressed by checksum, because a record is rewritten on every status change and etcd retains old
-// revisions for a while. Records with identical content share the key.
+// The large fields of a machine's cloud-init configuration are stored as a content blob under a
+// separate key, addressed by checksum. They are kept out of the record because a record is
+// rewritten on every status change and etcd retains old revisions for a while. Records with
+// identical content share the blob.
 //
-// Under contentOfPrefix there is one reference key for each record that uses a content. It is
-// written in the transaction that adds the reference to the record. A content is deleted only by a
+// Under contentOfPrefix there is one reference key for each record that uses a blob. The key is
+// written in the transaction that adds the reference to the record. A blob is deleted only by a
 // transaction that finds no reference key.
 
 // contentPart is the part of a record that is stored under a separate key.
@@ -27,7 +28,8 @@ type contentPart struct {
 	id string
 	// data is the content, or nil if the record only refers to it.
 	data []byte
-	// was is the ID that the record referred to before, or empty if it has not changed.
+	// previousID is the content ID that the record referred to before, or empty if the ID has not
+	// changed.
 	was string
 }
 
@@ -95,7 +97,8 @@ func (s *Store) CloudInitContent(ctx context.Context, id string) (*argonv1.Cloud
 	return content, nil
 }
 
-// contentOf returns the key that records a reference from the record at recordKey to a content.
+// contentRefKey returns the key that records a reference from the record at recordKey to a content
+// blob.
 func contentOf(id, recordKey string) string {
 	return contentOfPrefix + id + "/" + strings.TrimPrefix(recordKey, statePrefix)
 }
@@ -103,9 +106,10 @@ func contentOf(id, recordKey string) string {
 // contentChanges collects the content operations of one transaction.
 type contentChanges struct {
 	ops []clientv3.Op
-	// carried holds the contents that the transaction writes, and needed those that it refers to.
+	// written holds the IDs of the content blobs that the transaction writes. needed holds the IDs
+	// of the blobs that its records refer to.
 	carried, needed map[string]bool
-	// released lists the contents that lost a reference.
+	// released lists the IDs of the content blobs that lost a reference.
 	released []string
 }
 
@@ -133,7 +137,8 @@ func contentChangesOf(changes []change) contentChanges {
 	return p
 }
 
-// guards requires every content that the transaction refers to, but does not write, to exist.
+// guards returns the conditions that every content blob that the transaction refers to, but does
+// not write, already exists.
 func (p contentChanges) guards() []guard {
 	var all []guard
 	for id := range p.needed {
@@ -149,7 +154,7 @@ func putOnce(key, value string) clientv3.Op {
 	return clientv3.OpTxn([]clientv3.Cmp{absent(key)}, []clientv3.Op{clientv3.OpPut(key, value)}, nil)
 }
 
-// dropContent deletes a content if no record refers to it.
+// dropContent deletes a content blob if no record refers to it.
 func dropContent(ctx context.Context, e etcd, id string) error {
 	unused := clientv3.Compare(clientv3.CreateRevision(contentOfPrefix+id+"/"), "=", 0).WithPrefix()
 	_, err := e.Txn(ctx, []clientv3.Cmp{unused}, []clientv3.Op{clientv3.OpDelete(contentPrefix + id)}, nil)
@@ -159,9 +164,9 @@ func dropContent(ctx context.Context, e etcd, id string) error {
 	return nil
 }
 
-// SweepContent deletes contents that no record refers to. They are left behind when a machine's
-// cloud-init configuration is removed, or when a writer exits right after changing a record. st may
-// be a stale snapshot of the catalog.
+// SweepContent deletes the content blobs that no record refers to. They are left behind when a
+// machine's cloud-init configuration is removed, or when a writer exits right after changing a
+// record. st may be a stale snapshot of the catalog.
 func (s *Store) SweepContent(ctx context.Context, st *State) error {
 	refs, err := s.etcd.Get(ctx, contentOfPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
@@ -195,7 +200,7 @@ func (s *Store) SweepContent(ctx context.Context, st *State) error {
 	return nil
 }
 
-// refers reports whether a record, named as in contentOf, refers to a content. It also returns the
+// refers reports whether a record, given as KIND/ID, refers to a content blob. It also returns the
 // record's revision, or 0 if the record does not exist.
 func (st *State) refers(record, id string) (refers bool, revision int64) {
 	kind, recordID, _ := strings.Cut(record, "/")

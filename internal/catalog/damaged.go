@@ -43,7 +43,8 @@ func machinePlaceholder(meta *argonv1.Meta) *argonv1.Machine {
 	return m
 }
 
-// leasePlaceholder keeps a server alive, because only the existence of the lease key matters.
+// leasePlaceholder returns the substitute for a damaged lease record. The server still counts as
+// alive, because only the existence of the lease key matters.
 func leasePlaceholder(meta *argonv1.Meta) *argonv1.Lease {
 	return &argonv1.Lease{ServerId: meta.GetId()}
 }

@@ -36,7 +36,8 @@ type descriptor[T Record] struct {
 	// kinds without one.
 	cloudInit func(T) *argonv1.CloudInit
 	claims    claims[T]
-	// records returns a state's records of this kind, and linksOf returns a record's links.
+	// records returns a state's records of this kind. linksOf returns a record's links: the keys
+	// under which the record is indexed.
 	records func(*State) *Records[T]
 	linksOf func(T) []string
 
@@ -60,8 +61,8 @@ type privacy[T Record] struct {
 	hidden func(st *State, serverID string, r T) bool
 	// redact clears the private fields.
 	redact func(T)
-	// disable stops a workload that cannot run without its private fields. It is called before
-	// redact for a copy of the catalog, and may be nil.
+	// disable marks a workload as stopped if it cannot run without its private fields. It is called
+	// before redact when a redacted copy of the catalog is made. It may be nil.
 	disable func(T)
 }
 
@@ -142,7 +143,8 @@ func named[T interface {
 type kind interface {
 	name() string
 	properties() properties
-	// describes reports whether r is of this kind. The methods that take a record require that.
+	// describes reports whether r is of this kind. The other methods that take a record require it
+	// to be of this kind.
 	describes(r Record) bool
 	// find returns the state's record with the ID of r, or a nil pointer of its type.
 	find(st *State, r Record) Record
@@ -152,7 +154,8 @@ type kind interface {
 	addGlobal(st *State, refs map[Ref]struct{})
 	// hides reports whether r has private fields that a server may not read.
 	hides(st *State, serverID string, r Record) bool
-	// redacted returns a copy of r without its private fields. See privacy for disable.
+	// redacted returns a copy of r without its private fields. If disable is set, it first applies
+	// privacy.disable.
 	redacted(r Record, disable bool) Record
 	// putPlaceholder adds the substitute for a damaged record, if the kind has one.
 	putPlaceholder(st *State, meta *argonv1.Meta)

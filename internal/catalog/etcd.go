@@ -16,7 +16,8 @@ const requestTimeout = 5 * time.Second
 // etcd is a client whose requests, except for watches, are bounded by requestTimeout.
 type etcd struct {
 	*clientv3.Client
-	// confined is nil for a server that is never confined; see OpenConfinable.
+	// confined returns the Remote to use instead of etcd while this server is confined. It is nil
+	// for a server that is never confined; see OpenConfinable.
 	confined func() Remote
 }
 
@@ -42,9 +43,10 @@ func (e etcd) Delete(ctx context.Context, key string, opts ...clientv3.OpOption)
 	return err
 }
 
-// Txn runs then if the guards hold, and otherwise runs the reads. If a voter stopped during an
-// earlier attempt, that attempt may be why the guards do not hold. In that case the error is
-// ErrIndeterminate and the response contains the reads.
+// Txn runs the operations in then if the guards hold, and the reads in otherwise if they do not. If
+// a voter stopped during an earlier attempt, that attempt may have been applied and be the reason
+// that the guards do not hold. In that case the error is ErrIndeterminate and the response contains
+// the reads.
 func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []clientv3.Op) (res *clientv3.TxnResponse, err error) {
 	interrupted, err := retryStopped(ctx, func(ctx context.Context) (err error) {
 		res, err = e.Client.Txn(ctx).If(guards...).Then(then...).Else(otherwise...).Commit()

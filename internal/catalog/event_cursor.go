@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// ErrCursor reports a cursor that is malformed or belongs to another history of the catalog.
+// ErrCursor reports a cursor that is malformed or refers to a revision that the catalog has not
+// reached, as after a restore.
 var ErrCursor = errors.New("invalid event cursor")
 
 // EventCursor is a position in the commit order of events. An event ID alone cannot serve as a

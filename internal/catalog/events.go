@@ -218,10 +218,10 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 	return list
 }
 
-// Watch calls handle for the last backlog events and then for each new one, in order, until ctx is
-// done or handle returns an error, which Watch returns. It waits while etcd is unavailable.
-// onStart, if not nil, is called once the backlog has been determined; an error from it also ends
-// the watch.
+// Watch passes the latest backlog events to a callback, and then each new event, in order. It runs
+// until ctx is done or the callback returns an error, which Watch returns. It waits while etcd is
+// unavailable. onStart, if not nil, is called once the backlog has been determined; an error from
+// it also ends the watch.
 func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart func() error, tell func(*argonv1.Event) error) error {
 	start := func(EventCursor) error {
 		if onStart == nil {

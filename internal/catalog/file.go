@@ -175,7 +175,7 @@ func publicValue(key string, value []byte) ([]byte, error) {
 	}
 	r, err := k.decodeValue(value)
 	if err != nil {
-		return []byte{0xff}, nil // It stays damaged, and reveals nothing.
+		return []byte{0xff}, nil // The record stays undecodable in the copy, and reveals nothing.
 	}
 	return proto.Marshal(redactedForCopy(r))
 }
@@ -231,10 +231,10 @@ func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.K
 	return kvs, revision, errors.Join(err, db.Close())
 }
 
-// StartIncarnation turns the catalog into that of a new incarnation that starts with one server. c
-// replaces the cluster record, key is stored as the secret keyName, and own is that server's
-// record. Leases, tokens and client certificates, which the old CA issued, are deleted. The other
-// servers keep their records and count as lost.
+// StartIncarnation converts the catalog for a new incarnation of the cluster, which starts with one
+// server and has a new CA. c replaces the cluster record, key is stored as the secret keyName, and
+// own is that server's record. Leases, tokens and the client certificates that the old CA issued
+// are deleted. The other servers keep their records and count as lost.
 func (s *Store) StartIncarnation(ctx context.Context, c *argonv1.Cluster, keyName string, key []byte, own *argonv1.Server) error {
 	value, err := proto.Marshal(c)
 	if err != nil {

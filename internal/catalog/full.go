@@ -18,9 +18,9 @@ func errFull() error {
 	return fmt.Errorf("%w: remove unneeded machines, volumes, snapshots, checkpoints or user data, then try again (`argon status` shows its size, and whether a disk is full)", ErrFull)
 }
 
-// smallGrowth is the number of bytes by which a record may grow in a full catalog. A change of
-// desired state, such as a removal request, needs less. It would take millions of such changes to
-// exhaust the space reserved for them.
+// smallGrowth is the number of bytes by which a record may still grow when the catalog is full. It
+// is enough for a change of desired state, such as a removal request. It would take millions of
+// such changes to exhaust the space reserved for them.
 const smallGrowth = 64
 
 // SetFull marks the catalog as full or not full. A full catalog rejects new records, new content,
@@ -65,7 +65,8 @@ func (x *Txn) LimitGrowth(st *State) {
 	}
 }
 
-// sizeOf returns a record's size without its last-change metadata, which is always recorded.
+// sizeOf returns a record's size without its last-change metadata. That metadata is written even
+// when the catalog is full, so it does not count as growth.
 func sizeOf(r Record) int {
 	size := proto.Size(r)
 	if head, ok := r.(interface{ GetMeta() *argonv1.Meta }); ok {

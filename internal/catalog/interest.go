@@ -1,8 +1,8 @@
 package catalog
 
-// Interest filters changes down to those that are relevant to one server's reconcilers. Even a
-// server that holds the full catalog has no work to do for other servers' changes. It is not safe
-// for concurrent use.
+// Interest filters changes down to those that are relevant to one server's reconcilers, so that a
+// server that holds the full catalog does no work for changes that affect only other servers. It is
+// not safe for concurrent use.
 type Interest struct {
 	serverID string
 	scope    serverScope

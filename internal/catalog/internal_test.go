@@ -62,7 +62,8 @@ func TestRevisionIsWhatWasApplied(t *testing.T) {
 	}
 }
 
-// An etcd with a lower revision than the view has seen is a different etcd.
+// The view rejects a state with a lower revision than it has already published, because such a
+// state must come from a different etcd cluster.
 func TestViewNeverGoesBack(t *testing.T) {
 	v := NewView(NewStore(nil), slog.New(slog.DiscardHandler))
 	if err := v.publish(stateAt(5), Changes{All: true}); err != nil {
@@ -364,8 +365,8 @@ func TestWatchReturnsCallbackError(t *testing.T) {
 	}
 }
 
-// Reloading the catalog after an election would load the voters just when lease renewals need them
-// most.
+// A failed watch causes a full reload only if the watch cannot be resumed. Reloading after every
+// etcd election would put load on the voters just when servers urgently need to renew their leases.
 func TestReloadAfterWatchFailure(t *testing.T) {
 	for name, tt := range map[string]struct {
 		last   clientv3.WatchResponse

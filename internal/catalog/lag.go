@@ -7,15 +7,17 @@ import (
 	"time"
 )
 
-// Lags reports whether this build deliberately delays its views (make test-lag). On an idle host a
-// view sees a change before the writer gets its response, so code that wrongly relies on that order
-// fails only about once in a hundred runs.
+// Lags reports whether this build deliberately delays its views (make test-lag). The delay exposes
+// code that assumes a view has applied a write by the time the writer gets its response. On an idle
+// host that assumption usually holds, so such code otherwise fails only about once in a hundred
+// runs.
 const Lags = true
 
 // lag delays one view.
 type lag struct{ ended time.Time }
 
-// wait delays the first change of a burst. The rest pass through, so that the view catches up.
+// wait delays the first change of a burst. Later changes in the burst are not delayed, so that the
+// view catches up.
 func (l *lag) wait() {
 	const burst, longest = 2 * time.Millisecond, 120 * time.Millisecond
 	if time.Since(l.ended) > burst {

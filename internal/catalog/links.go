@@ -33,7 +33,8 @@ func toAddress(networkID, address string) string { return "address/" + networkID
 func toZone(zone string) string                  { return "zone/" + zone }
 func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
-// These links have no target. They flag conditions that hold for few records at a time.
+// These links do not point to another record. Each one flags a condition that usually holds for few
+// records, so that those records can be found without a scan.
 const (
 	moving         = "moving"
 	migrating      = "migrating"
@@ -44,7 +45,7 @@ const (
 	published      = "published"
 	linkEtcdMember = "seated"
 	ofNIC          = "of-card"
-	anyApp         = "app" // the exception: set on every app
+	anyApp         = "app" // set on every app, unlike the links above
 )
 
 func serverLinks(s *argonv1.Server) []string {

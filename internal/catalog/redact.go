@@ -107,9 +107,9 @@ func redactSpec(s *argonv1.MachineSpec) {
 	}
 }
 
-// redactedForCopy is like redacted, for a copy of the catalog. It also stops the workloads that
-// lose a command line or environment, so that a cluster recovered from the copy does not run them
-// with those missing.
+// redactedForCopy is like redacted, for a copy of the catalog. If redaction removes a workload's
+// command line or environment, the workload is also marked as stopped, so that a cluster recovered
+// from the copy does not run it with an incomplete configuration.
 func redactedForCopy(r Record) Record { return kindOfRecord(r).redacted(r, true) }
 
 func disableMachine(r *argonv1.Machine) {

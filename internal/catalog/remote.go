@@ -21,7 +21,7 @@ type Remote interface {
 	Get(ctx context.Context, ref Ref) (Record, error)
 	// CloudInit returns the user data and network configuration that a machine refers to.
 	FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error)
-	// ListEvents returns the caller's newest events. An empty kind or name matches all.
+	// ListEvents returns the caller's newest events. An empty kind or name matches every event.
 	ListEvents(ctx context.Context, limit int, kind, name string) ([]*argonv1.Event, error)
 	// Update replaces records atomically and returns the revision of the change.
 	Update(ctx context.Context, records []Record) (int64, error)
@@ -33,7 +33,8 @@ type Remote interface {
 	AppendEvents(ctx context.Context, events []*argonv1.Event) error
 }
 
-// errUpdatesOnly is returned for a write that Remote has no call for.
+// errUpdatesOnly is returned when a confined server attempts a write other than the update of an
+// existing record.
 var errUpdatesOnly = errors.New("a server without the vote role can only update existing records")
 
 // remote returns the typed calls to use in place of etcd, or nil if this server is not confined.

@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file repeats writes that reached a voter while its etcd member was stopping, as it does
-// after a change of voters. The etcd client repeats reads automatically, but never writes: the member
-// may have proposed the write before it stopped.
+// This file retries writes that reached a voter while its etcd member was stopping, which happens
+// after a change of voters. The etcd client retries reads automatically but never writes, because
+// the member may have proposed the write before it stopped.
 
 // stoppedPause is the pause before a write is sent to the next voter.
 const stoppedPause = 25 * time.Millisecond
@@ -21,8 +21,9 @@ const stoppedPause = 25 * time.Millisecond
 // ErrIndeterminate reports that a change may or may not have been committed.
 var ErrIndeterminate = errors.New("a voter stopped while the change was being committed, and its outcome is unknown")
 
-// retryStopped calls write again while it fails because a voter is stopping, for at most
-// requestTimeout. write must be safe to repeat. interrupted is the error of the first such attempt.
+// retryStopped retries write for as long as it fails because a voter is stopping, up to
+// requestTimeout. write must be safe to repeat. interrupted is the error of the first attempt that
+// failed in this way, if any, and err is the result of the last attempt.
 func retryStopped(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -39,8 +40,9 @@ func retryStopped(ctx context.Context, write func(context.Context) error) (inter
 	}
 }
 
-// committedBefore reports whether an earlier attempt has committed a transaction whose guards no
-// longer hold, and at which revision; 0 if it only deletes. found is as for blame.
+// committedBefore reports whether a transaction's guards failed because an earlier attempt had
+// already committed it. It also returns the revision of that commit, or 0 if the transaction only
+// deletes. found holds the current value of each guard's key, in order.
 func committedBefore(changes []change, found []*mvccpb.KeyValue) (revision int64, ok bool) {
 	for _, c := range changes {
 		guarded := found[:len(c.guards)]

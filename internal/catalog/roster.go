@@ -26,7 +26,8 @@ func briefServer(s *argonv1.Server) *argonv1.Server {
 	return b
 }
 
-// OnlyLoad reports whether two records of a server differ at most in their load.
+// OnlyLoad reports whether two records of a server differ only in the fields that briefServer
+// omits, such as the load.
 func OnlyLoad(was, is *argonv1.Server) bool { return proto.Equal(briefServer(was), briefServer(is)) }
 
 // roster caches the encoded server summaries for all followers. The zero value is ready to use. It
@@ -59,8 +60,8 @@ func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, e
 	return told, nil
 }
 
-// knownServers describes the servers in a partial state, for its next source. It returns nil for a
-// full state.
+// knownServers describes the server records that a partial state already holds, so that the next
+// catalog source need not resend them. It returns nil for a full state.
 func (st *State) knownServers() *argonv1.KnownServers {
 	if st == nil || st.ScopeServerID == "" {
 		return nil

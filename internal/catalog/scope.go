@@ -27,9 +27,11 @@ type serverScope struct {
 	// version changes whenever the scope is recomputed.
 	version int
 	refs    map[Ref]struct{}
-	// followed is the subset of refs that pull in other records through more than their links.
+	// followed is the subset of refs whose references to other records were followed when the scope
+	// was computed. A change to such a record can alter the scope even if its links stay the same.
 	followed map[Ref]struct{}
-	// links holds the links through which another record would enter the scope.
+	// links holds the index keys that the scope depends on. A record that gains one of these links
+	// enters the scope.
 	links map[string]struct{}
 	// networks holds the networks of the server's machines.
 	networks map[string]struct{}
@@ -120,7 +122,7 @@ func (c serverScope) machine(m *argonv1.Machine) {
 	}
 	for a := range c.st.FloatingIPsOf(id) {
 		c.add(KindFloatingIP, a.GetMeta().GetId())
-		c.add(KindNetwork, a.GetSpec().GetNetworkId()) // without its members
+		c.add(KindNetwork, a.GetSpec().GetNetworkId()) // the network's member machines are not added
 	}
 	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
 		c.add(KindCheckpoint, id)
@@ -140,7 +142,7 @@ func (c serverScope) network(id string) {
 	}
 }
 
-// checkpoint adds a checkpoint and the records that it consists of.
+// checkpoint adds a checkpoint, its machine, its volumes, and the lease of its server.
 func (c serverScope) checkpoint(cp *argonv1.Checkpoint) {
 	c.add(KindCheckpoint, cp.GetMeta().GetId())
 	c.followed[Ref{KindCheckpoint, cp.GetMeta().GetId()}] = struct{}{}
@@ -227,8 +229,9 @@ func briefMachine(m *argonv1.Machine) *argonv1.Machine {
 	}
 }
 
-// checkpoints returns the checkpoints in the scope. How much of a checkpoint the server may read
-// can change while the checkpoint does not.
+// checkpoints returns the checkpoints in the scope. They must be rechecked whenever the scope
+// changes, because the server can gain or lose access to a checkpoint's private fields without any
+// change to the checkpoint itself.
 func (c serverScope) checkpoints() map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for r := range c.followed {
@@ -239,8 +242,8 @@ func (c serverScope) checkpoints() map[Ref]struct{} {
 	return refs
 }
 
-// changedNetworkMembers returns the machines in the networks that are in only one of the two
-// scopes, or in all of their networks if afresh is true.
+// changedNetworkMembers returns the machines of each network that entered or left the scope between
+// before and now. If afresh is true, it returns the machines of every network in either scope.
 func changedNetworkMembers(before, now serverScope, afresh bool) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for _, c := range []serverScope{before, now} {
@@ -336,7 +339,7 @@ func needsBridge(_ *State, _ string, n *argonv1.Network) bool {
 	return n.GetSpec().GetBridged().GetNic()
 }
 
-// linkedIDs returns a function that lists the IDs of the records with an index entry.
+// linkedIDs returns a function that lists the IDs of the records that have the given link.
 func linkedIDs[T interface{ GetMeta() *argonv1.Meta }](records func(*State) *Records[T], link string) func(*State) iter.Seq[string] {
 	return func(st *State) iter.Seq[string] {
 		return func(yield func(string) bool) {
@@ -382,8 +385,8 @@ func serversOf(states ...*State) map[Ref]struct{} {
 	return refs
 }
 
-// leasesOf returns the leases of the changed servers. A lease becomes global once its server is a
-// voter.
+// leasesOf returns the leases of the changed servers. They must be rechecked because the lease of a
+// server that becomes a voter enters every scope.
 func leasesOf(changes Changes) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for r := range changes.Refs {
@@ -394,13 +397,14 @@ func leasesOf(changes Changes) map[Ref]struct{} {
 	return refs
 }
 
-// portion tracks the part of the catalog that has been sent to one server.
+// followerState tracks the part of the catalog that has been sent to one server.
 type portion struct {
 	serverID string
 	// volumeIDs lists the volumes that the server's clients need.
 	volumeIDs []string
 	scope     serverScope
-	// kept describes the servers that this server already knew before the first update, or is nil.
+	// kept describes the server records that the follower already had before its first update. It
+	// is nil if all server records must be sent.
 	kept   *argonv1.KnownServers
 	roster *roster
 }

@@ -73,8 +73,8 @@ func applyUpdates(t interface{ Fatal(...any) }, st *State, news []*argonv1.Catal
 	return next
 }
 
-// After any changes, a server that applies every update holds exactly its scope of the latest
-// state. It is woken only by relevant changes.
+// After any sequence of changes, a server that applies every update holds exactly its scope of the
+// latest state, even though it is notified only of the changes that are relevant to it.
 func TestScopeTracksChanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := rapid.SampledFrom([]string{"a", "b", "c", "d"})
@@ -282,8 +282,8 @@ func TestServerScope(t *testing.T) {
 			t.Errorf("updates after %s joined a network: %v, %v; want %d records", joins.id, news, err, joins.told)
 		}
 	}
-	// A volume refers to the machine that has it attached, but is linked only to that machine's
-	// server.
+	// A volume's links name the server that has it attached, but not the machine. A change of only
+	// the machine must still update the scope.
 	next = next.Clone()
 	attached := proto.CloneOf(next.Volumes.Get("replica on me"))
 	attached.Attachment = &argonv1.Attachment{ServerId: "other", MachineId: "comes to other"}

@@ -115,13 +115,14 @@ func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalo
 	volumeIDs := s.portion.volumeIDs
 	if req != nil {
 		volumeIDs = req.GetVolumeIds()
-		// The follower is not trusted with the revision: a view that asked its own source for
-		// a revision that does not exist would never get an answer.
+		// Wait for the follower's revision, but do not request it from this view's own source. The
+		// follower is untrusted, and a request for a revision that does not exist would never be
+		// answered.
 		if s.view.waitFor(ctx, req.GetRevision(), 0) != nil {
 			return nil // the call is ending
 		}
 		if record.Confined(s.view.State().Servers.Get(s.portion.serverID)) {
-			volumeIDs = nil // It cannot attach volumes that it was not given.
+			volumeIDs = nil // A confined server may not request volumes outside its scope.
 		}
 	}
 	st, records, err := s.pendingUpdates(ctx, volumeIDs, req.GetKnownServers())
@@ -190,10 +191,10 @@ func (s *followerSession) pendingUpdates(ctx context.Context, volumeIDs []string
 	return st, records, nil
 }
 
-// await acquires a slot in the semaphore, and reports false if the call ends first. After a server
-// loss, thousands of followers have updates at once, and this server's lease renewals must not
-// compete with them for CPU. A waiting follower receives keepalives, because reconnecting to
-// another source would cost more.
+// await acquires a slot in the semaphore, and reports false if the call ends first. The semaphore
+// limits CPU use: after a server loss, thousands of followers need updates at once, which could
+// starve this server's lease renewals. A waiting follower receives keepalives, because reconnecting
+// to another source would cost more than waiting.
 func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool {
 	select {
 	case turns <- struct{}{}:

@@ -26,8 +26,8 @@ type Source struct {
 	// Follow opens a catalog stream to another server. The stream ends with ctx.
 	Follow func(ctx context.Context, at *argonv1.Server) Stream
 	picker SourcePicker
-	// refused counts the consecutive attempts in which no source responded. fallbackUntil is the
-	// time until which the view holds the full catalog as a result.
+	// refused counts the consecutive attempts in which no source responded. When it reaches
+	// maxRefusals, the view reads the full catalog from etcd until fallbackUntil.
 	refused       int
 	fallbackUntil time.Time
 }
@@ -36,8 +36,8 @@ const (
 	// maxRefusals is the number of consecutive failed attempts after which the view falls back to
 	// etcd. The voters may be running an older argon that cannot serve the catalog.
 	maxRefusals = 3
-	// fallbackDuration is how long the view then holds the full catalog, plus a random jitter of up
-	// to the same amount.
+	// fallbackDuration is how long the view reads the full catalog from etcd after maxRefusals
+	// failures. A random jitter of up to the same duration is added.
 	fallbackDuration = time.Minute
 )
 
@@ -129,7 +129,7 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 		return v.follow(ctx, timeout)
 	}
 	at, large, err := v.pickSource(ctx, timeout)
-	if errors.Is(err, ErrNotFound) { // the full catalog shows what happened to this server
+	if errors.Is(err, ErrNotFound) { // this server is not in the catalog; read it all from etcd to find out why
 		return v.follow(ctx, timeout)
 	}
 	if err != nil {
@@ -148,7 +148,8 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 		return followed, err
 	}
 	v.source.picker.Failed(at.GetMeta().GetId(), time.Now())
-	// Hundreds of servers falling back to full reads would overwhelm voters that are merely busy.
+	// Never fall back to etcd in a large cluster. Hundreds of servers reading the full catalog
+	// would overwhelm voters that are merely busy.
 	if v.source.refused++; followed || large {
 		v.source.refused = 0
 	}

@@ -107,7 +107,7 @@ func (m muted) Send(r *argonv1.FollowCatalogResponse) error {
 	return serverStream{m.call}.Send(r)
 }
 
-// partWorld is a cluster with two voters and one non-voting server.
+// partialViewFixture is a cluster with two voters and one non-voting server.
 type partWorld struct {
 	*voters
 	store *catalog.Store
@@ -314,7 +314,8 @@ func TestIncludedVolume(t *testing.T) {
 	await(w.view, func(st *catalog.State) bool { return st.Volumes.Len() == 0 }) // the volume has been released
 }
 
-// A view that switches sources is not resent the servers it knows, and misses no changes to them.
+// When a view switches sources, the new source does not resend the server records that the view
+// already has, and the view misses no change to them.
 func TestPartialViewKeepsServers(t *testing.T) {
 	w := newPartWorld(t)
 	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}, Roles: record.AllRoles()}

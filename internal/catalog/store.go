@@ -97,8 +97,9 @@ func Open(ctx context.Context, cli *clientv3.Client) (*Store, error) {
 	return OpenConfinable(ctx, cli, nil)
 }
 
-// OpenConfinable is Open for a server whose roles can change. The store calls confined before each
-// operation, and uses the result in place of etcd unless it is nil.
+// OpenConfinable is like Open, for a server whose roles can change. The store calls confined before
+// each operation. If confined returns a non-nil Remote, the operation uses that Remote instead of
+// etcd.
 func OpenConfinable(ctx context.Context, cli *clientv3.Client, confined func() Remote) (*Store, error) {
 	e := etcd{Client: cli, confined: confined}
 	version, err := readSchema(ctx, e)
@@ -221,8 +222,9 @@ func (s *Store) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster))
 	}
 }
 
-// PutLease marks a server as alive for as long as the etcd lease lasts. The record is deleted when
-// the lease expires. A newer run of the server takes the record over.
+// PutLease writes the record that marks a server as alive, and attaches it to an etcd lease, so
+// that it is deleted when the lease expires. It replaces any record left by an earlier run of the
+// server's daemon.
 func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, l *argonv1.Lease) error {
 	value, err := proto.Marshal(l)
 	if err != nil {
@@ -353,8 +355,8 @@ func (s *Store) KeepSecret(ctx context.Context, prefix, name string) error {
 // ServerKey returns the etcd key of a server's record.
 func ServerKey(id string) []byte { return []byte(servers.key(id)) }
 
-// OwnSecret is like GetSecret, but reads the local copy of an etcd member without contacting the
-// others.
+// OwnSecret is like GetSecret, but reads from one etcd member's local data without contacting the
+// other members.
 func OwnSecret(ctx context.Context, member *clientv3.Client, name string) ([]byte, error) {
 	return getSecret(ctx, etcd{Client: member}, name, clientv3.WithSerializable())
 }

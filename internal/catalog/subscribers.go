@@ -14,8 +14,9 @@ type subscriberIndex struct {
 	// unfiltered holds the subscribers whose interests are being recomputed. Any change may concern
 	// them.
 	unfiltered map[*subscriber]struct{}
-	// byRef indexes subscribers by the records that concern them, linked by the links that would
-	// make a record concern them, and members by the networks in which they have a machine.
+	// These maps find the subscribers that a change affects. byRef is keyed by the records in a
+	// subscriber's scope, linked by the links that would bring a record into that scope, and
+	// members by the networks in which the subscriber has a machine.
 	byRef   map[Ref][]*subscriber
 	linked  map[string][]*subscriber
 	members map[string][]*subscriber
@@ -35,7 +36,7 @@ func newSubscriberIndex() subscriberIndex {
 	}
 }
 
-// subscribe adds a subscriber for which every record is initially new.
+// subscribe adds a subscriber and marks all records as pending for it.
 func (v *View) subscribe() *subscriber {
 	l := &subscriber{pending: Changes{All: true}, wake: make(chan struct{}, 1)}
 	v.mu.Lock()
@@ -144,8 +145,9 @@ func (a subscriberIndex) notify(was, is *State, changes Changes) {
 // them.
 const lazyWakeThreshold = 50
 
-// mayWait reports whether a change can be delivered with a server's next update, which is due
-// within seconds. A change to another server's record can, unless it revokes a certificate.
+// mayWait reports whether a change can be delayed until a subscriber's next update, which is due
+// within seconds. That is true only for a change to a server record that neither removes the server
+// nor revokes its certificate.
 func mayWait(was, is *State, r Ref) bool {
 	if r.Kind != KindServer {
 		return false

@@ -70,8 +70,8 @@ func TestSubscriberNotification(t *testing.T) {
 	}
 }
 
-// With many subscribers, a joining server wakes none of them, but a removed server does, because it
-// must be rejected from then on.
+// With many subscribers, adding a server wakes none of them. Removing a server wakes them all,
+// because they must reject that server from then on.
 func TestLazyWake(t *testing.T) {
 	without, with := NewState(), NewState()
 	with.Servers.Put("new", &argonv1.Server{Roles: record.AllRoles()})

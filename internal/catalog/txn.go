@@ -239,8 +239,8 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if grows(changes, apart) {
 		common = append(common, notFullGuard())
 	}
-	// Separately stored content goes last, because any other failed guard gives a more useful
-	// error.
+	// Check the guards of separately stored content last. If several guards fail, the first one is
+	// reported, and the others give more useful errors.
 	all := append([]change{{what: changes[0].what, guards: common}}, changes...)
 	all = append(all, change{what: changes[0].what, guards: apart.guards(), ops: apart.ops})
 	var guards []clientv3.Cmp
@@ -273,7 +273,8 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	return res.Header.Revision, nil
 }
 
-// readResults returns what a failed transaction read at the key of each guard, or nil.
+// readResults returns what a failed transaction read at the key of each guard. The entry for a
+// missing key is nil.
 func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	found := make([]*mvccpb.KeyValue, len(res.Responses))
 	for i, r := range res.Responses {
@@ -284,8 +285,8 @@ func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	return found
 }
 
-// blame returns the error of the first guard that failed. found holds what the transaction read at
-// each guard's key, or nil for a missing key.
+// failedGuardError returns the error of the first guard that failed. found holds what the
+// transaction read at each guard's key, or nil for a missing key.
 func blame(changes []change, found []*mvccpb.KeyValue) error {
 	for _, c := range changes {
 		for i, g := range c.guards {

@@ -18,9 +18,10 @@ import (
 
 const (
 	// watchIdleTimeout is how long the watch may be idle before the view requests a progress
-	// notification, and then how long until the view abandons the watch. An etcd member can be
-	// frozen or lose power without any error on the connection. An expired lease must appear in a
-	// view well within the next lease period.
+	// notification. If no notification arrives within the same time, the view abandons the watch,
+	// because an etcd member can freeze or lose power without any error on the connection. The
+	// timeout is short because an expired lease must appear in the view well within one lease
+	// period.
 	watchIdleTimeout = time.Second
 	// progressInterval is the time between repeated progress requests. etcd ignores a request while
 	// the watch is behind.
@@ -59,7 +60,8 @@ type View struct {
 	lastHeard time.Time
 	// advanced is closed when state is replaced, and changed is closed when a record changes.
 	advanced, changed chan struct{}
-	// among holds channels that are closed when a record of given kinds changes.
+	// among holds the channels of ChangedAmong. Each is closed when a record of one of its kinds
+	// changes.
 	among []kindsWaiter
 	// ofVolume holds the channels of VolumeChanged, by volume ID.
 	ofVolume map[string]chan struct{}
@@ -118,9 +120,10 @@ func (v *View) ChangedAmong(kinds ...string) <-chan struct{} {
 	return v.among[i].changed
 }
 
-// VolumeChanged is like Changed, for a primary, which depends only on one volume's record and on
-// leases. A server may be the primary of hundreds of volumes, and each record changes with every
-// generation roll.
+// VolumeChanged is like Changed, but the channel is closed only when the given volume's record or
+// any lease changes, which is all that the volume's primary depends on. This avoids needless
+// wakeups on a server that is the primary of hundreds of volumes, whose records change whenever
+// their generation advances.
 func (v *View) VolumeChanged(id string) <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -152,7 +155,7 @@ type kindsWaiter struct {
 }
 
 // Behind returns the time since the last message from the catalog, which bounds the staleness of
-// State. Up to one second is normal, or longer as scaled by ScaleTimeout.
+// State. Up to one second is normal, and more in a large cluster (see ScaleTimeout).
 func (v *View) Behind() time.Duration {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -178,16 +181,16 @@ func (v *View) WaitFor(ctx context.Context, revision int64) error {
 	return v.waitFor(ctx, revision, revision)
 }
 
-// waitFor implements WaitFor. A view that follows another server requests revision wanted from that
-// server.
+// waitFor waits until the view has reached revision. If the view follows another server, it asks
+// that server for an update to at least the revision given by wanted.
 func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 	for {
 		st, advanced := v.now()
 		if st != nil && st.Revision >= revision {
 			return nil
 		}
-		// The last write may not have been to a record, in which case the watch reports nothing
-		// unless asked.
+		// The latest revision may come from a write outside the watched prefix. The watch reports
+		// such a revision only in a progress notification.
 		v.requestProgress(wanted)
 		select {
 		case <-advanced:
@@ -250,8 +253,8 @@ func (v *View) Run(ctx context.Context) error {
 }
 
 // ScaleTimeout scales a timeout d, chosen for a small cluster, to a cluster with the given number
-// of servers. Thousands of servers that all time out on a briefly busy voter would keep it
-// overloaded indefinitely.
+// of servers. Without scaling, thousands of servers could time out on a briefly busy voter, and
+// their retries would keep it overloaded indefinitely.
 func ScaleTimeout(d time.Duration, servers int) time.Duration {
 	const twiceFrom = 1500
 	return d * time.Duration(1+servers/twiceFrom)
@@ -352,9 +355,9 @@ func (v *View) markHealthy() {
 // reloaded.
 const maxResumeAttempts = 2
 
-// resumeAttemptsAfter returns the value of resumeAttempts after a response has ended the watch. A
-// voter that is stopping or has no leader implies nothing about the history, so the watch can
-// resume on the next voter.
+// resumeAttemptsAfter returns the new value of resumeAttempts after a response has ended the watch.
+// If the voter is merely stopping or has no leader, etcd's history is intact and the watch can
+// resume on the next voter. Any other cause forces a reload.
 func resumeAttemptsAfter(res clientv3.WatchResponse) int {
 	if res.Err() != nil && res.CompactRevision == 0 {
 		return 0
@@ -362,10 +365,11 @@ func resumeAttemptsAfter(res clientv3.WatchResponse) int {
 	return maxResumeAttempts
 }
 
-// resumableState returns the state from which the watch can resume. Resuming matters because
-// reloading a large catalog takes seconds and makes all consumers start over. It returns nil if
-// there is no such state, or if watches from that state delivered nothing, in which case the view
-// may have missed changes or etcd may have been replaced.
+// resumableState returns the state from which the watch can resume. Resuming avoids a reload, which
+// takes seconds for a large catalog and makes all consumers start over.
+//
+// It returns nil if the view has no full state, or if earlier attempts to resume delivered nothing.
+// In the latter case the view may have missed changes, or etcd may have been replaced.
 func (v *View) resumableState() *State {
 	st := v.State()
 	if st == nil || st.ScopeServerID != "" || v.resumeAttempts >= maxResumeAttempts {

@@ -303,7 +303,7 @@ func TestChangedMissesNothing(t *testing.T) {
 	wg.Wait()
 }
 
-// Events, tokens and unrelated keys do not wake loops, but the view's revision still advances.
+// Events, tokens and unrelated keys do not trigger Changed, but the view's revision still advances.
 func TestOnlyRecordsWakeLoops(t *testing.T) {
 	s, cli := newStore(t)
 	v := runView(t, s)
@@ -348,7 +348,8 @@ func TestWaitEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// TestDamagedRecord: a record that cannot be decoded neither stops the view nor looks deleted.
+// TestDamagedRecord checks that a record that cannot be decoded neither stops the view nor appears
+// to be deleted.
 func TestDamagedRecord(t *testing.T) {
 	s, cli := newStore(t)
 	v := runView(t, s)

@@ -200,7 +200,7 @@ func (f *fakeAPI) CreateMachine(_ context.Context, r *connect.Request[argonv1.Cr
 func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachineRequest]) (*connect.Response[argonv1.GetMachineResponse], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.states) == 0 { // a client that checks whether to continue sees a stopped machine
+	if len(f.states) == 0 { // without configured states, report a stopped machine so that clients stop waiting
 		v := fakeMachine(argonv1.MachineState_MACHINE_STATE_STOPPED)
 		v.Machine.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		return respond(&argonv1.GetMachineResponse{Machine: v})

@@ -67,8 +67,8 @@ func manifest(text string) []*argonv1.ManifestFile {
 	return []*argonv1.ManifestFile{{Name: "test", Content: []byte(text)}}
 }
 
-// TestApplyConverges checks sequences of documents that change lists, which the test of single
-// fields does not reach, and the resulting records.
+// TestApplyConverges applies sequences of documents that change lists, and checks the resulting
+// records. TestApplyIsIdempotent changes only single fields and does not cover these cases.
 func TestApplyConverges(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

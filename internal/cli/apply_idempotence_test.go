@@ -117,7 +117,7 @@ func samplesFor(f protoreflect.FieldDescriptor) []string {
 	case isDuration(f):
 		sample = "90s"
 	case f.Message() != nil:
-		return nil // its fields have samples
+		return nil // a message has no sample of its own; its fields are tested individually
 	case strings.Contains(string(f.Name()), "bytes"):
 		sample = "192MiB"
 	}
@@ -197,8 +197,9 @@ func (a *applyTester) document(kind, base string, path fieldPath, value string) 
 	return string(text)
 }
 
-// applyInTurn applies documents one after the other, and then removes what they have created. If the
-// first document is rejected, it returns the error. Later ones may be: some fields are immutable.
+// applyInTurn applies documents one after the other, and then removes what they have created. If
+// the first document is rejected, it returns the error. Errors from later documents are ignored,
+// because some fields are immutable.
 func (a *applyTester) applyInTurn(documents ...string) error {
 	defer a.reset(a.fixtures)
 	if err := a.applyTwice(documents[0]); err != nil {
@@ -217,7 +218,7 @@ func (a *applyTester) testValue(kind string, path fieldPath, value string) (reje
 		with, without := a.document(kind, base, path, value), a.document(kind, base, path, zeroOf(path[len(path)-1]))
 		err := a.applyInTurn(with, without, with)
 		if err == nil {
-			_ = a.applyInTurn(without, with) // the field may be required
+			_ = a.applyInTurn(without, with) // ignore the error, because the field may be required
 			return nil
 		}
 		rejections = append(rejections, fmt.Sprintf("%s: %v", with, err))

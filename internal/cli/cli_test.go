@@ -137,8 +137,8 @@ func testRoot() *cobra.Command {
 	return NewRoot(sess)
 }
 
-// A local flag with the same name as a global flag would capture its value, wherever it appears on
-// the command line.
+// A local flag must not have the same name as a global flag. It would capture the value meant for
+// the global flag, wherever that appears on the command line.
 func TestNoFlagHidesAnother(t *testing.T) {
 	root := testRoot()
 	walk(root, func(cmd *cobra.Command) {
@@ -173,8 +173,8 @@ func TestHelpFitsTheScreen(t *testing.T) {
 	})
 }
 
-// A number without a unit gets the customary one, and a size is rounded up to whole MiB. Both
-// adjustments are reported.
+// A size without a unit gets the flag's default unit (MiB for memory, GiB for disks), and sizes are
+// rounded up to whole MiB. Both adjustments are reported to the user.
 func TestWholeSizes(t *testing.T) {
 	for _, tt := range []struct {
 		size cliflag.WholeSize

@@ -24,7 +24,8 @@ func inOneLine(m interface{ String() string }) string {
 	return strings.Join(strings.Fields(m.String()), " ")
 }
 
-// The request matches the flags. Cases with an empty request have invalid flags.
+// The API request must match the command's flags. An empty expected request means that the flags
+// are invalid and no request may be sent.
 func TestRuleFlags(t *testing.T) {
 	const create = "firewall create x --network shop "
 	for command, want := range map[string]string{

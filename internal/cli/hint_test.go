@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// Commands and flags known from other tools produce a hint to the argon equivalent, and never to a
-// command that does not exist.
+// Typing a command or flag from another tool prints a suggestion with the argon equivalent. A
+// suggestion never names a command that does not exist.
 func TestHints(t *testing.T) {
 	for typed, want := range map[string]string{
 		"restart web":                  "machine",

@@ -48,7 +48,7 @@ func TestDetachFromIdleConsole(t *testing.T) {
 			t.Log("SIGHUP is ignored in this process, as under nohup, and commands keep ignoring it")
 			continue
 		}
-		for range 5 { // the bug is a race, so some rounds pass even without the fix
+		for range 5 { // repeat, because the bug that this guards against is a race and does not occur in every round
 			person, app := clitest.OpenTerminal(t)
 			before, err := unix.IoctlGetTermios(int(app.Fd()), unix.TCGETS)
 			if err != nil {

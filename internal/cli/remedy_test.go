@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// TestRemediesAreValidCommands parses the command of every action, for each kind that the action
-// applies to.
+// TestRemediesAreValidCommands checks that the command suggested for each remedy action parses, for
+// each resource kind that the action applies to.
 func TestRemediesAreValidCommands(t *testing.T) {
 	// The values are KIND or KIND:ARGUMENT. An action without an entry is tested with a machine.
 	targets := map[string]string{

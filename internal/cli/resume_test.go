@@ -16,8 +16,9 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 )
 
-// reloading simulates a daemon that breaks its first stream after the responses in before, is
-// unavailable once, and then responds with the result of resume. A final error ends the command.
+// reloading returns a handler that simulates a daemon reload. The first call sends the responses in
+// before and then breaks the stream. The second call fails as unavailable. The third sends the
+// result of resume, followed by a permanent error that ends the command.
 func reloading[Req, Res any](before []*Res, resume func(*Req) *Res) http.Handler {
 	var calls atomic.Int32
 	return connect.NewServerStreamHandler("", func(_ context.Context, r *connect.Request[Req], s *connect.ServerStream[Res]) error {

@@ -22,8 +22,8 @@ import (
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
-// diagnose simulates two servers. One fails to produce a file and returns a path that escapes its
-// directory. The other is unreachable.
+// diagnose simulates the diagnostics of two servers. The first fails to produce one file, and also
+// returns a path that escapes the server's directory in the bundle. The second is unreachable.
 func diagnose(_ context.Context, req *argonv1.DiagnoseRequest, s ops.Sender[argonv1.DiagnoseResponse]) error {
 	if req.GetServer() != "" {
 		return ops.Errorf(ops.ReasonUnavailable, "connection refused")

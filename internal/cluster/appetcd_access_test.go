@@ -147,7 +147,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	voter := newWorld(t).first()
-	// The keys of an app without a record would be swept.
+	// Create the app's record, because the keys of an app without one would be garbage-collected.
 	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -224,7 +224,8 @@ func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The branch does not run, so no quota applies, but the log holds the value.
+	// The Else branch is never executed, so the value counts against no quota, but the Raft log
+	// still stores it.
 	const size = 1 << 20
 	if _, err := c.Txn(t.Context()).Else(clientv3.OpPut("k", strings.Repeat("x", size))).Commit(); err != nil {
 		t.Fatal(err)

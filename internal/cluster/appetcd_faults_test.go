@@ -22,7 +22,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 )
 
-// app serves the cluster services for one app instance on each server, and returns their clients.
+// startAppServices serves the cluster services for one app instance on each server, and returns
+// their clients.
 func (w *world) app() []*client.Client {
 	w.t.Helper()
 	parts, err := w.all[0].member.activeSession()
@@ -108,7 +109,8 @@ func startFaultyApp(t *testing.T) (copies []*client.Client, killed <-chan struct
 	return copies, done
 }
 
-// TestAppEtcdWhileMembersAreKilled checks that all guarantees to apps hold while members crash.
+// TestAppEtcdWhileMembersAreKilled checks that keys stay linearizable, locks stay exclusive and
+// queues lose no tasks while members of the app etcd crash.
 func TestAppEtcdWhileMembersAreKilled(t *testing.T) {
 	copies, killed := startFaultyApp(t)
 	var all sync.WaitGroup
@@ -152,7 +154,8 @@ type register interface {
 	write(ctx context.Context, value uint64, expect int64) catalogtest.Output
 }
 
-// swap reads and compare-and-swaps the register until the until channel is closed.
+// swap repeatedly reads the register and updates it with compare-and-swap, and stops when the
+// channel is closed.
 func swap(ctx context.Context, h *catalogtest.History, r register, who uint64, until <-chan struct{}) {
 	id := h.Client()
 	for round := uint64(1); !loop.IsClosed(until); round++ {

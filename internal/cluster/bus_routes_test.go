@@ -22,15 +22,15 @@ import (
 	"github.com/argon-cluster/argon/internal/app/bus"
 )
 
-// openRoute connects to the mesh port of a server with the certificate of another, as a
-// nats-server does, and returns once the route has answered a PING.
+// openRoute opens a NATS route from one server to another's mesh port with the first server's
+// certificate, as nats-server does. It returns once the route has answered a PING.
 func openRoute(from, to *testServer) (net.Conn, error) {
 	raw, err := net.Dial("tcp", net.JoinHostPort(to.options.Address, strconv.Itoa(bus.Port)))
 	if err != nil {
 		return nil, err
 	}
 	from.w.t.Cleanup(func() { _ = raw.Close() })
-	_ = raw.SetDeadline(time.Now().Add(30 * time.Second)) // earlier than the server closes an idle route
+	_ = raw.SetDeadline(time.Now().Add(30 * time.Second)) // expires before the server would close an idle route
 	conn := tls.Client(raw, from.member.ClientTLS(""))
 	const hello = `CONNECT {"name":%[1]q,"cluster":"c"}` + "\r\n" + `INFO {"server_id":%[1]q,"server_name":%[1]q,"cluster":"c"}` + "\r\nPING\r\n"
 	if _, err := fmt.Fprintf(conn, hello, from.member.ID()); err != nil {
@@ -43,7 +43,7 @@ func openRoute(from, to *testServer) (net.Conn, error) {
 	}
 }
 
-// A route carries every NATS account, so only trusted servers may have one.
+// A NATS route carries the messages of every account, so only trusted servers may open one.
 func TestMeshRoutesNeedTrust(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -8,10 +8,12 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/certs"
 )
 
-// CheckClock returns ErrClock if the local time is before the server's or the CA's certificate
-// becomes valid, or after the CA's expires, so that no peer could connect. A host's clock may be
-// wrong between boot and the first synchronization. An expired server certificate does not indicate
-// a wrong clock: the server may have been off for a long time, and Start renews the certificate.
+// CheckClock returns ErrClock if the local time makes TLS connections to peers impossible: it is
+// before the validity period of the server's or the CA's certificate, or after that of the CA's. A
+// host's clock may be wrong between boot and the first time synchronization.
+//
+// An expired server certificate does not indicate a wrong clock. The server may have been off for a
+// long time, and Start renews the certificate.
 func (m *Member) CheckClock() error {
 	creds := m.credentials()
 	if creds == nil {

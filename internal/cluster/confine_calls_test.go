@@ -57,7 +57,7 @@ func renewOnce(ctx context.Context, open func(context.Context) (etcdserverpb.Lea
 	stream, err := open(ctx)
 	for _, id := range ids {
 		if err == nil {
-			_ = stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(id)}) // Recv returns the reason.
+			_ = stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(id)}) // If Send fails, Recv returns the cause.
 			_, err = stream.Recv()
 		}
 	}
@@ -210,7 +210,8 @@ func TestCompromisedServer(t *testing.T) {
 	})
 }
 
-// A server loses direct access with the vote role, also on a connection that it opened before.
+// TestDemotedServer checks that a server that loses the vote role also loses direct access to etcd,
+// even on a connection that it opened earlier.
 func TestDemotedServer(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -151,7 +151,7 @@ func TestNewServerIsNotRefused(t *testing.T) {
 	b := w.join()
 	a.member.confinement.View.Store(behind)
 	a.loops.Go(func() {
-		time.Sleep(300 * time.Millisecond) // The request usually arrives first.
+		time.Sleep(300 * time.Millisecond) // This delay usually lets the request arrive while the view is still stale.
 		_ = behind.Run(a.ctx)
 	})
 	if err := etcd.SaveSnapshot(t.Context(), b.member.Client(), t.TempDir()+"/snapshot"); err != nil {

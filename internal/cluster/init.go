@@ -40,8 +40,8 @@ func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 }
 
 // setupAddress checks that the server may create or join a cluster, and returns the address to use.
-// asked is the address in the request; if it is empty, the address that the server was started with
-// applies. The caller holds m.setup.
+// If the requested address is empty, it uses the address that the server was started with. The
+// caller must hold m.setup.
 func (m *Member) setupAddress(asked string) (address string, err error) {
 	if id := m.currentIdentity(); id.ServerID != "" {
 		return "", fmt.Errorf("%w: this is server %s of cluster %s: to use the host for another cluster, choose another directory with --dir", ErrConfigured, id.ServerName, id.ClusterName)

@@ -19,7 +19,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// The leader introduces itself to every lost server, including a compromised one.
+// TestIntroductionLimitsTheResponse checks that the size of an Introduce response is limited. The
+// leader sends that RPC to every lost server to exchange addresses, and such a server may be
+// compromised.
 func TestIntroductionLimitsTheResponse(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -55,8 +57,9 @@ func TestIntroductionFollowsNoRedirects(t *testing.T) {
 	}
 }
 
-// A voter's other ports use the same certificate as its catalog, so an endpoint that a confined
-// server chooses could redirect catalog requests to them.
+// TestConfinedServerIsNotEtcdEndpoint checks that a confined server's address is never saved as an
+// etcd endpoint. A voter uses the same certificate on all its ports, so a confined server that
+// could choose an endpoint could redirect catalog requests to another port of a voter.
 func TestConfinedServerIsNotEtcdEndpoint(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -84,7 +87,8 @@ func TestConfinedServerIsNotEtcdEndpoint(t *testing.T) {
 	check("the voter's introduction")
 }
 
-// A server that has lost the vote role still has its earlier certificate.
+// TestDemotedServerIsNotEtcdEndpoint checks that a server that has lost the vote role is not saved
+// as an etcd endpoint, although it can still present its earlier certificate.
 func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -97,7 +101,7 @@ func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 		return nil
 	})
 	voter.down()
-	stopped, err := Open(voter.options) // It has no view, like a server that is starting.
+	stopped, err := Open(voter.options) // The reopened member has no view of the catalog, like a server that is starting.
 	mustSucceed(t, err)
 	defer func() { _ = stopped.Stop() }()
 	forgetful := &Member{opts: voter.options, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: voter.member.ID()}}
@@ -113,14 +117,17 @@ func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 			t.Errorf("%s: got endpoints %v, want %v", name, got, want)
 		}
 	}
-	// An operator can name a server that was given the vote role while this one was off.
+	// An address that an operator supplies is accepted, because that server may have been given the
+	// vote role while this one was off.
 	mustSucceed(t, stopped.learnEndpoint(self, true))
 	if got, want := stopped.currentIdentity().Endpoints, identity.URL(self.Address, etcd.AppPort); !slices.Contains(got, want) {
 		t.Errorf("named by an operator: got endpoints %v, want also %s", got, want)
 	}
 }
 
-// Each change of server.json is synced to disk under the member's lock, and is passed on to other servers.
+// TestConfinedServerCannotRewriteIdentity checks that a confined server cannot cause changes to a
+// voter's server.json at will. Each change is synced to disk under the member's lock, and is passed
+// on to other servers.
 func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
 	t.Parallel()
 	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: "voter"}}

@@ -13,10 +13,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// Join adds this server to an existing cluster, and leaves the server running. It trusts the
-// member's API only if the member presents the CA pinned by the token. It returns ErrConfigured if
-// the server already belongs to a cluster, and ErrToken if the token is invalid. If Join fails
-// before the server is admitted, the data directory is left unchanged.
+// Join adds this server to an existing cluster, and leaves the server running. It trusts the server
+// that it contacts only if that server presents the CA pinned by the token. It returns
+// ErrConfigured if this server already belongs to a cluster, and ErrToken if the token is invalid.
+// If Join fails before the server is admitted, the data directory is left unchanged.
 func (m *Member) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error) {
 	m.setup.Lock()
 	defer m.setup.Unlock()

@@ -8,7 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// maxIntroducedName is the maximum length in bytes of the name in a server's introduction.
+// maxIntroducedName is the maximum length in bytes of the name that another server may announce for
+// itself in the Introduce RPC.
 const maxIntroducedName = 253
 
 // saveEndpoints persists the servers' endpoints for use when the catalog is unavailable.
@@ -35,8 +36,9 @@ func (m *Member) saveEndpointsLocked(servers []identity.Endpoint) error {
 	return nil
 }
 
-// recordedAsConfined reports whether a server was confined when this one last read its record.
-// A server that has lost the vote role can still present its earlier certificate.
+// recordedAsConfined reports whether the given server was confined when this server last read its
+// catalog record. The certificate alone is not enough, because a server that has lost the vote role
+// can still present its earlier certificate.
 func (m *Member) recordedAsConfined(serverID string) bool {
 	for _, w := range m.currentIdentity().Servers {
 		if w.ServerID == serverID {
@@ -47,9 +49,10 @@ func (m *Member) recordedAsConfined(serverID string) bool {
 	return st != nil && record.Confined(st.Servers.Get(serverID))
 }
 
-// learnEndpoint records the endpoint that a server has announced. If an operator named the server,
-// its certificate alone decides whether it is confined, because it may have been given the vote
-// role while this server was off.
+// learnEndpoint records the endpoint that another server has announced. If byOperator is true, an
+// operator supplied that server's address, and only its certificate decides whether it is confined.
+// The saved record is then ignored, because that server may have been given the vote role while
+// this server was off.
 func (m *Member) learnEndpoint(news identity.Endpoint, byOperator bool) error {
 	if len(news.Name) > maxIntroducedName {
 		return fmt.Errorf("server %s has a name of %d bytes (limit %d)", news.ServerID, len(news.Name), maxIntroducedName)
@@ -69,7 +72,7 @@ func (m *Member) learnEndpoint(news identity.Endpoint, byOperator bool) error {
 	}
 	m.opts.Log.Info("learned server address", "server", news.Name, "address", news.Address)
 	if news.Confined {
-		return nil // It is not an etcd endpoint, so there is nothing to reconnect to.
+		return nil // A confined server is not an etcd endpoint, so there is nothing to reconnect to.
 	}
 	if m.session != nil {
 		m.session.Client.SetEndpoints(m.endpointsLocked()...)

@@ -75,7 +75,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 		}
 	}
 
-	confined.down() // Its own requests would count too.
+	confined.down() // Stop the server, because its own requests would count towards the limit too.
 	for _, port := range ports {
 		conn := confined.dialEtcd(voter, port)
 		padded := metadata.AppendToOutgoingContext(t.Context(), "padding", strings.Repeat("0", padding))
@@ -85,8 +85,8 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 			}
 			return nil
 		})
-		// A unary request whose message never arrives holds its headers. The voter admits the requests
-		// of one connection in order.
+		// The headers of a unary request whose message never arrives keep counting towards the byte
+		// limit. The voter admits the requests of one connection in order.
 		for held := range 3 {
 			if got, want := served(padded, conn), held < 2; got != want {
 				t.Errorf("port %d, %d padded requests held: served another = %v, want %v", port, held, got, want)

@@ -62,7 +62,8 @@ type Options struct {
 	Log      *slog.Logger
 	// Heartbeat and Election are etcd's heartbeat interval and election timeout. They default to
 	// 100 ms and 500 ms. A failed etcd leader is replaced within one to two election timeouts, and
-	// leases are extended by one. Election must be at least five times Heartbeat.
+	// leases are then extended by one election timeout. Election must be at least five times
+	// Heartbeat.
 	Heartbeat, Election time.Duration
 	// CatalogQuota is the maximum size of the catalog in bytes. It must be the same on all servers,
 	// and defaults to 1 GiB.
@@ -88,8 +89,8 @@ type Options struct {
 // Member represents this server's membership in a cluster, including the unconfigured state before
 // Init or Join. It is safe for concurrent use.
 type Member struct {
-	// Open sets these components. Those of their methods that need the catalog return ErrNotRunning
-	// before Start and after Stop.
+	// Open sets these components. Their methods that need the catalog return ErrNotRunning before
+	// Start and after Stop.
 	Admission   *admission.Admitter
 	Backups     *recovery.Backups
 	Discovery   *discovery.Introducer
@@ -208,7 +209,7 @@ func (m *Member) buildComponents() {
 	}
 }
 
-// credentials returns nil while the server is unconfigured.
+// credentials returns this server's credentials, or nil if the server is unconfigured.
 func (m *Member) credentials() *pki.Credentials {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -360,8 +361,9 @@ func (m *Member) startExistingEtcd(ctx context.Context) error {
 // open opens the catalog as soon as there is quorum, and checks that this server is a member. While
 // it waits, it searches for the other servers, whose addresses may have changed.
 //
-// news must be obtained from endpointsChanged before etcd is given the peer addresses. Otherwise an
-// endpoint learned while etcd starts would be missed, and it is announced only once.
+// The caller must get the channel news from endpointsChanged before etcd is given the peer
+// addresses. Each new endpoint is signaled only once, so one that is learned while etcd starts
+// would otherwise be missed.
 func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}) error {
 	seeking, found := context.WithCancel(ctx)
 	var seeker sync.WaitGroup
@@ -376,7 +378,7 @@ func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}
 		if loop.IsClosed(p.Credentials.Removed.Done) {
 			return p.CheckMembership(nil)
 		}
-		retry := catalog.Unavailable(err) || errors.Is(err, etcd.ErrConfined) // The next attempt uses the typed calls.
+		retry := catalog.Unavailable(err) || errors.Is(err, etcd.ErrConfined) // After ErrConfined, the next attempt uses the typed RPCs for confined servers instead of the etcd API.
 		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !loop.IsClosed(news) || ctx.Err() != nil {
 			return err
 		}
@@ -573,8 +575,8 @@ func (m *Member) Confined() bool {
 func (m *Member) Pending() *peerlimit.Pending { return m.confinement.Pending }
 
 // Removed returns a channel that is closed when a voter rejects this server as removed from the
-// cluster. It returns nil if the member is not running. Manager.Run also detects removal, but it
-// needs a view, which a removed server may never get.
+// cluster. It returns nil if the member is not running. membership.Manager.Run also detects
+// removal, but it needs a view of the catalog, which a removed server may never get.
 func (m *Member) Removed() <-chan struct{} {
 	if p, err := m.activeSession(); err == nil {
 		return p.Credentials.Removed.Done

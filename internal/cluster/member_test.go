@@ -286,8 +286,8 @@ func TestVoterKeepsItsData(t *testing.T) {
 	w.waitVoters(a, a, b, c)
 }
 
-// TestOnlyVoterIsRemoved checks that the only voter, when removed while running, keeps serving
-// until another server replaces it.
+// TestOnlyVoterIsRemoved checks that if the only voter is removed while it is running, it keeps
+// serving until another server replaces it.
 func TestOnlyVoterIsRemoved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -468,8 +468,9 @@ func TestLease(t *testing.T) {
 	})
 }
 
-// TestHoldLease checks that an announced restart extends the lease, and that the supervisor learns
-// of the shorter lease before it replaces the extended one. Wall clock steps have no effect.
+// TestHoldLease checks that a planned daemon restart extends the lease. After the restart, the
+// supervisor must be notified of the normal, shorter lease before that lease replaces the extended
+// one. Wall clock steps must have no effect.
 func TestHoldLease(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

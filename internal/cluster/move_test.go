@@ -115,7 +115,8 @@ func (w *world) moveAll(host int, servers ...*testServer) {
 	}
 }
 
-// introduceTo introduces a server to the others.
+// introduceTo makes s contact the other servers at their current addresses, so that each side
+// learns the other's address.
 func (s *testServer) introduceTo(others ...*testServer) {
 	s.w.t.Helper()
 	var addresses []string
@@ -161,7 +162,8 @@ func TestOnlyVoterMoves(t *testing.T) {
 	w.waitForRestart(b, a)
 }
 
-// checkPeerURLs compares the peer URLs in a voter's own etcd with at.
+// checkPeerURLs returns an error if the peer URLs in the server's own etcd member differ from at,
+// which maps member IDs to URLs.
 func (s *testServer) checkPeerURLs(at map[uint64]string) (err error) {
 	s.member.catalogEtcd.Inspect(func(e *etcd.Server) {
 		if e == nil {

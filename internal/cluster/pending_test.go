@@ -57,7 +57,8 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 		mustSucceed(t, conn.SetDeadline(time.Now().Add(timeout)))
 		return conn
 	}
-	// track adds a connection of the test, and returns its other end.
+	// track registers a pipe as an unauthenticated connection, and returns the other end of the
+	// pipe.
 	track := func() net.Conn {
 		ours, theirs := net.Pipe()
 		mustSucceed(t, ours.SetDeadline(time.Now().Add(timeout/4)))
@@ -65,7 +66,8 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 		return ours
 	}
 
-	// Each of these authenticates, and returns a function that makes a round trip on that connection.
+	// Each of the following functions opens an authenticated connection to a port, and returns a
+	// function that makes a round trip on that connection.
 	grpcPort := func(port int) func() error {
 		config := voter.member.ClientTLS("")
 		config.NextProtos = []string{http2.NextProtoTLS}

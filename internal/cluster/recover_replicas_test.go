@@ -22,11 +22,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// The replicas of a mirroredVolume. The stale one drops out after the backup, and misses a write.
+// These are the replica IDs of a mirroredVolume. The stale replica leaves the in-sync set after the
+// backup, and misses a write.
 const staleReplica, currentReplica, noReplica uint32 = 1, 2, 0
 
-// mirroredVolume is a volume with two real replicas, whose record is in a test server's catalog.
-// It is the catalog, view and dialer of its own attachments.
+// mirroredVolume is a volume with two real replicas, whose record is in a test server's catalog. It
+// also implements the Catalog, View and Dialer interfaces that mirror.Attach needs.
 type mirroredVolume struct {
 	t           *testing.T
 	server      *testServer
@@ -132,7 +133,8 @@ func (m *mirroredVolume) session(id uint32) *replica.Session {
 	return session
 }
 
-// writeWithoutStaleReplica has a write acknowledged by the current replica alone, and ends the attachment.
+// writeWithoutStaleReplica writes data while the stale replica is unreachable, so that only the
+// current replica has it, and then detaches the volume.
 func (m *mirroredVolume) writeWithoutStaleReplica(data []byte) {
 	m.t.Helper()
 	m.unreachable.Store(staleReplica)
@@ -151,8 +153,9 @@ func (m *mirroredVolume) promote(id uint32) {
 	})))
 }
 
-// A replica drops out after the backup, so the restored in-sync set is stale. Whichever replica becomes
-// the source, the other must end up equal to it.
+// TestRestoreWithStaleInSyncSet restores a backup that was taken before a replica left the in-sync
+// set, so the restored set is stale. Whichever replica becomes the resync source, the other must
+// end up equal to it.
 func TestRestoreWithStaleInSyncSet(t *testing.T) {
 	t.Parallel()
 	written, lost := bytes.Repeat([]byte{1}, layer.RegionSize), make([]byte, layer.RegionSize)
@@ -168,7 +171,8 @@ func TestRestoreWithStaleInSyncSet(t *testing.T) {
 		for _, tt := range []testCase{
 			{"current-first", staleReplica, noReplica, written},
 			{"current-promoted", noReplica, currentReplica, written},
-			// The limit that "Restoring an older catalog" in docs/internals/replication.md describes.
+			// These cases lose the write. That limitation is described under "Restoring an older
+			// catalog" in docs/internals/replication.md.
 			{"stale-first", currentReplica, noReplica, lost},
 			{"both-reachable", noReplica, noReplica, lost},
 		} {

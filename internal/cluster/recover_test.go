@@ -58,7 +58,8 @@ func (s *testServer) rejoin(at *testServer) error {
 	return err
 }
 
-// Admission checks that a server supports the networks and firewall rules that the cluster has.
+// TestRejoinWithNetworkAndFirewallRule checks that a server can rejoin a cluster that has a network
+// and a firewall rule. Admission requires the server to support both.
 func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -113,7 +114,8 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 		t.Errorf("certificate was not replaced: %v", err)
 	}
 
-	// Start both lost servers together, so that they have a quorum of the old incarnation.
+	// Start both lost servers together, so that they form a quorum of the cluster as it was before
+	// the recovery.
 	for _, s := range []*testServer{b, c} {
 		s.open()
 		s.serve()
@@ -150,7 +152,8 @@ func TestRecoverFromOwnEtcd(t *testing.T) {
 	}
 }
 
-// untilSuperseded runs the daemon's loops until the server detects that it has been superseded.
+// untilSuperseded runs the daemon's loops until the server detects that its cluster has been
+// recovered without it.
 func (s *testServer) untilSuperseded() error {
 	ctx, cancel := context.WithTimeout(s.ctx, timeout)
 	defer cancel()

@@ -15,8 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// A primary advances the generation without a new epoch, so a restored catalog cannot know that the
-// replicas have newer stamps. The same backup is restored twice.
+// TestRestoreOfAttachedVolumeKeepsChecksumsValid restores the same backup twice and checks that
+// verified reads still succeed. A primary advances the generation without starting a new epoch, so
+// a restored catalog cannot know that the replicas have regions stamped with newer generations.
 func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 	t.Parallel()
 	const size = layer.RegionSize

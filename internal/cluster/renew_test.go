@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// age stops all servers and replaces their certificates with ones that expire after the duration
-// left.
+// age stops all servers and replaces their certificates with ones that have the given time left
+// until expiry.
 func (w *world) age(left time.Duration) {
 	w.t.Helper()
 	certificates := map[*testServer][]byte{}
@@ -112,7 +112,8 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	b.checkWritable()
 }
 
-// All servers of a cluster were off for so long that every certificate has expired.
+// TestRestartWithExpiredCertificates checks that a cluster restarts after all its servers were off
+// for so long that every certificate has expired.
 func TestRestartWithExpiredCertificates(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

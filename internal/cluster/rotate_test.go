@@ -41,7 +41,8 @@ func (s *testServer) client(name string) string {
 	return ""
 }
 
-// waitRotationBlockedBy waits until what is the only blocker of the CA rotation.
+// waitRotationBlockedBy waits until the CA rotation has exactly one blocker, whose description
+// starts with the given prefix.
 func (w *world) waitRotationBlockedBy(asked *testServer, what string) {
 	w.t.Helper()
 	w.until("CA rotation", func() error {

@@ -31,7 +31,8 @@ func createWatch(stream etcdserverpb.Watch_WatchClient, r *etcdserverpb.WatchCre
 	return err
 }
 
-// accepted calls try until it fails, at most limit+1 times. It returns the successes and the failure.
+// accepted calls try until it fails, at most limit+1 times. It returns the number of successful
+// calls and the error that ended them.
 func accepted(limit int, try func() error) (n int, err error) {
 	for ; n <= limit; n++ {
 		if err = try(); err != nil {
@@ -41,7 +42,9 @@ func accepted(limit int, try func() error) (n int, err error) {
 	return n, err
 }
 
-// The confined server ignores its containers' budgets and talks to the voter directly.
+// TestVoterLimitsWatchesAndLeasesOfConfinedServer checks that a voter enforces the watch and lease
+// limits on a compromised confined server, which bypasses its own per-container limits and calls
+// the voter directly.
 func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	t.Parallel()
 	const maxLeases, budgets = 3, 2 // one instance, and the spare budget
@@ -60,7 +63,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	}))
 	mustSucceed(t, voter.view.Sync(ctx))
 	app := voter.appClient("p")
-	attacker.down() // its own lease and streams would count too
+	attacker.down() // stop the server, because its own lease and streams would count towards the limits
 	catalogPort, keysPort := attacker.dialEtcd(voter, voter.options.Ports.Etcd), attacker.dialEtcd(voter, etcd.AppPort)
 	key := []byte("data/p/keys/k")
 	check := func(what string, limit int, want string, try func() error) {
@@ -75,7 +78,8 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	for range 13 {
 		mustSucceed(t, errorOf(app.Put(ctx, "k", strings.Repeat("x", 1<<20))))
 	}
-	// The filter keeps the history from being delivered, as a stream that is not read would.
+	// The filter prevents the old events from being delivered, which simulates a client that does
+	// not read its stream.
 	history := &etcdserverpb.WatchCreateRequest{
 		Key: key, StartRevision: first.Header.Revision, Filters: []etcdserverpb.WatchCreateRequest_FilterType{etcdserverpb.WatchCreateRequest_NOPUT},
 	}
@@ -102,7 +106,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 		return createWatch(openStream(ctx), history)
 	})
 
-	// The app's first lease is granted elsewhere, as it would be at another voter.
+	// Grant the app's first lease through another client, as if another voter had granted it.
 	mustSucceed(t, errorOf(app.Grant(ctx, 600)))
 	all, err := voter.appEtcd().Leases(ctx)
 	mustSucceed(t, err)

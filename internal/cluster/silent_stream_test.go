@@ -34,8 +34,8 @@ func (v silentVoter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // TestSilentStreamEndsBeforeALease checks that a voter whose link was cut reconnects to the leader
-// within one lease period. Otherwise the loss of another server would cost the leader its quorum,
-// and that server's lease would restart under the next leader.
+// within one lease period. Otherwise, if another server failed, the leader would lose its quorum,
+// and the next leader would restart the failed server's lease from its full TTL.
 func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 )
 
-// noteSuperseded persists that this server has been superseded, and returns the corresponding
-// error.
+// noteSuperseded records on disk that the cluster has been recovered without this server, and
+// returns the corresponding error.
 func (m *Member) noteSuperseded() error {
 	id := m.currentIdentity()
 	if err := m.dir.Write(filepath.Base(m.dir.SupersededFile()), nil, 0o600); err != nil {
@@ -15,8 +15,8 @@ func (m *Member) noteSuperseded() error {
 	return m.dir.CheckSuperseded(&id)
 }
 
-// WatchSuccession blocks until this server meets a peer from a later incarnation of its cluster,
-// and then returns ErrSuperseded. It returns nil when ctx is done.
+// WatchSuccession blocks until a peer shows that the cluster has been recovered without this
+// server, and then returns ErrSuperseded. It returns nil when ctx is done.
 func (m *Member) WatchSuccession(ctx context.Context) error {
 	p, err := m.activeSession()
 	if err != nil {

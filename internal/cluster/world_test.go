@@ -44,7 +44,7 @@ func TestMain(m *testing.M) {
 
 const timeout = time.Minute // detects hangs; not a performance bound
 
-// world is a set of servers in one process, each with a real etcd and real sockets.
+// testCluster is a set of servers in one process, each with a real etcd and real sockets.
 type world struct {
 	t      *testing.T
 	prefix string // prefix of the servers' addresses
@@ -70,7 +70,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// testServer is one server of a world.
+// testServer is one server of a testCluster.
 type testServer struct {
 	w       *world
 	options Options
@@ -120,7 +120,7 @@ func (s *testServer) open() {
 	s.member = m
 }
 
-// up runs the daemon's loops, from Start on.
+// up starts the server's API, its member and the loops that the daemon would run.
 func (s *testServer) up() {
 	s.w.t.Helper()
 	s.serve()
@@ -276,7 +276,7 @@ func (s *testServer) down() {
 	_ = s.member.Stop()
 }
 
-// first creates the world's cluster with its first server.
+// first creates a server and initializes the cluster on it.
 func (w *world) first() *testServer {
 	w.t.Helper()
 	return w.server().create()
@@ -309,7 +309,8 @@ func (w *world) join() *testServer {
 	return s
 }
 
-// settle waits until a running server has a view and has recorded the voters from it.
+// settle waits until a running server has a view of the catalog and has saved the list of voters
+// from that view.
 func (s *testServer) settle() {
 	s.w.t.Helper()
 	s.w.until("view", func() error {

@@ -175,9 +175,10 @@ func TestServerWithPartialCatalog(t *testing.T) {
 		}
 		return names
 	}
-	// The server holds the whole catalog while one of its own calls needs it, and for a minute or
-	// two if the voters were too busy to send it updates. The controller may move a replica in the
-	// meantime, so the expected list is reread on each iteration.
+	// The fourth server temporarily holds the whole catalog while an RPC that it serves needs all
+	// records, and for a minute or two if the voters were too busy to send it updates. The
+	// controller may move a replica in the meantime, so the expected list is reread on each
+	// iteration.
 	deadline := time.Now().Add(4 * time.Minute)
 	for got, want := volumesKnown(t, last), own(last); !slices.Equal(got, want); got, want = volumesKnown(t, last), own(first) {
 		if time.Now().After(deadline) {
@@ -204,8 +205,8 @@ func runningOn(on string) func(*argonv1.GetMachineResponse) bool {
 	}
 }
 
-// A server receives its assignments from a relay over the network. If the relay is lost, a voter
-// takes over and no guest stops.
+// A server follows its assignments through a relay server. If the relay is lost, the server follows
+// a voter instead, and no guest stops.
 func TestRelay(t *testing.T) {
 	c, first := startCluster(t, 1)
 	relay := c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_VOTE) // No storage role, so no volume is lost with the relay.
@@ -214,7 +215,7 @@ func TestRelay(t *testing.T) {
 	})
 	c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE)
 	c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE)
-	var at int // Either follower will do. A follower that timed out on a busy relay avoids it for minutes.
+	var at int // Use whichever server follows the relay. It may not be both, because a server that timed out on a busy relay avoids that relay for minutes.
 	callUntil(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(*argonv1.ListServersResponse) bool {
 		at = slices.IndexFunc(c.servers, func(s *realServer) bool { return s.upstream.Load() == "s2" })
 		return at >= 0

@@ -59,7 +59,7 @@ type Options struct {
 	Containment, Confinement string
 	// NoOutboundReason explains why guests have no outbound network access. It is empty if they do.
 	NoOutboundReason string
-	// smallCluster is the cluster size up to which every server holds the whole catalog. Zero
+	// smallCluster is the largest cluster size at which every server holds the whole catalog. Zero
 	// selects the default.
 	smallCluster int
 	// relays is the number of relays to run in a cluster that is too small to need any.
@@ -68,8 +68,8 @@ type Options struct {
 	// unset, guests run as the daemon's user and no sockets are stored.
 	users   confine.Users
 	fdStore storage.FDStore
-	// runner runs app instances, and guests covers all workloads on this server. They are nil if
-	// the server runs none.
+	// runner runs the processes of app instances, and guests gives access to the processes of all
+	// workloads on this server. Both are nil if the server runs no workloads.
 	runner, guests proc.Runner
 	Log            *slog.Logger
 }
@@ -161,9 +161,9 @@ type server struct {
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	nics      *hostnic.NICs
-	// listening is closed once the ports are open, configured once this server belongs to a
-	// cluster, ready once its components are available, and stopped once they have stopped or
-	// failed to start.
+	// These channels mark the stages of the server's lifecycle. listening is closed once the ports
+	// are open, and configured once the server belongs to a cluster. ready is closed once the
+	// member components are available, and stopped once they have stopped or failed to start.
 	listening, configured, ready, stopped chan struct{}
 	ports                                 *listeners // valid once listening is closed
 	// explicitAddress is the address that the server was started with, or empty if none was given.
@@ -308,8 +308,9 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// applyMembership performs the Init or Join for configure. It opens the ports before their address
-// is announced to other servers. The caller must hold s.configuring.
+// applyMembership calls do, which performs the Init or Join on behalf of configure. It first opens
+// the ports, so that they are listening before the server's address is announced to other servers.
+// The caller must hold s.configuring.
 func applyMembership[R any](ctx context.Context, s *server, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
 	if isClosed(s.listening) {
 		res, err := do(requested)

@@ -99,7 +99,7 @@ func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 	}
 	parents := []string{p.runDir, filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x"))}
 	if rel, err := filepath.Rel(p.dir, p.runDir); err == nil && !strings.HasPrefix(rel, "..") {
-		parents = append(parents, p.dir) // Everything else in it has private permissions.
+		parents = append(parents, p.dir) // Guests may traverse the data directory, because everything else in it is private.
 	}
 	return confine.Find(unable, p.runDir, parents...)
 }

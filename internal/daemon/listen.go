@@ -68,8 +68,9 @@ func (l *listeners) close() {
 }
 
 // listenUnix creates a socket that only its owner can use. Other users can traverse the directory
-// (see package confine), so the mode is set on the descriptor before bind, from which Linux copies
-// it. The caller holds the directory lock, so any existing socket is stale.
+// (see package confine), so the mode must be private from the start. It is set on the descriptor
+// before bind, and Linux copies it to the new socket file. The caller holds the directory lock, so
+// any existing socket is stale.
 func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove stale socket: %w", err)

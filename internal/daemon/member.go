@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
-// runMember runs the components of a cluster member. They stop in dependency order: first the
-// agent, which detaches volumes from local and remote replicas, and then the components that it
-// needs to do so.
+// runMember runs the components of a cluster member. They stop in dependency order: the agent stops
+// first, and then the components that the agent needs in order to detach volumes from local and
+// remote replicas.
 func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	background := context.WithoutCancel(ctx)
 	if err := s.await(ctx, func() error { return s.member.Start(ctx) }); err != nil {
@@ -81,15 +81,17 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 	}
 }
 
-// limitLease returns a callback that caps two deadlines at the end of a normal-length lease: the
-// supervisor's for running guests, and the kernel's for answering for their addresses.
+// limitLease returns a callback that shortens two deadlines to the end of a normal-length lease:
+// the time until which the supervisor lets guests run, and the time until which the kernel answers
+// for the guests' addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
 		return errors.Join(s.Supervisor.LimitDeadline(ctx, until), m.networks.LimitLease(until))
 	}
 }
 
-// runLoops runs the components that stop first.
+// runLoops waits for the catalog and then runs the agent and the other reconciliation loops. At
+// shutdown they stop before the base components that runMember starts.
 func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 	if err := s.waitForCatalog(ctx, m.view); err != nil {
 		return ignoreCancel(err)

@@ -14,8 +14,8 @@ import (
 // maxSocketPath is the maximum length of a Unix socket path, excluding the terminating NUL.
 const maxSocketPath = 103
 
-// localDir is the directory for local volumes. It is on the same disk as the replicas, next to
-// them.
+// localDir is the directory for local volumes. It is inside the replicas' directory, and therefore
+// on the same disk.
 const localDir = "local"
 
 // paths locates a server's files.

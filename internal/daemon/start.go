@@ -142,8 +142,8 @@ func (o *Options) await(ctx context.Context, try func() error) error {
 	}
 }
 
-// isTransient reports whether err can clear without any change to the server: a previous daemon is
-// still exiting, a disk is full or read-only, or the clock has not been set yet.
+// isTransient reports whether err may go away without reconfiguring the server: a previous daemon
+// is still exiting, a disk is full or read-only, or the clock has not been set yet.
 func isTransient(err error) bool {
 	return slices.ContainsFunc([]error{errInUse, certs.ErrClock, unix.ENOSPC, unix.EDQUOT, unix.EROFS}, func(one error) bool { return errors.Is(err, one) })
 }
@@ -155,9 +155,9 @@ func (o *Options) reportStatus(ctx context.Context, serving bool, text string) {
 	}
 }
 
-// reportCondition notifies the service manager that the server is serving, and then reports what it
-// is waiting for. The server counts as serving before it has quorum, because a host's boot must not
-// depend on other hosts.
+// reportCondition tells the service manager that the server is serving, and updates the status line
+// as the server joins a cluster and reaches a quorum. The server counts as serving before it has a
+// quorum, because a host's boot must not depend on other hosts.
 func (s *server) reportCondition(ctx context.Context) error {
 	for _, step := range []struct {
 		text  string

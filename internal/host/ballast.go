@@ -20,9 +20,9 @@ import (
 // Volumes and images may not use it.
 const ReservedBytes = 64 << 20
 
-// Ballast is a preallocated file that reserves disk space for the catalog. It is deleted when the
-// file system of the server's directory fills up, because etcd terminates the whole process if it
-// cannot write. It is safe for concurrent use.
+// Ballast is a preallocated file that reserves disk space for the catalog. The file is deleted to
+// free that space when the file system of the server's directory fills up, because etcd terminates
+// the whole process if it cannot write. Ballast is safe for concurrent use.
 type Ballast struct {
 	dir string
 	log *slog.Logger

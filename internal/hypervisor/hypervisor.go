@@ -18,7 +18,7 @@ import (
 // Acceleration is the mechanism that executes a guest's vCPUs.
 type Acceleration string
 
-// Acceleration modes. Auto is only a request, which a probe resolves to one of the others.
+// Acceleration modes. Auto can only be requested; a probe resolves it to one of the other modes.
 const (
 	Auto Acceleration = "auto"
 	KVM  Acceleration = "kvm"
@@ -109,8 +109,8 @@ const (
 	CD   DiskKind = "CD"   // a read-only file
 )
 
-// Disk is a guest's disk. If the disk's server stalls, the guest's I/O stalls too and never fails
-// for that reason.
+// Disk is a guest's disk. If the backend that serves the disk stalls, the guest's I/O stalls too,
+// but does not fail.
 type Disk struct {
 	// Slot is the disk's position on the guest's bus, from 0 to MaxDisks-1. A migrated or restored
 	// guest needs the disk in the same slot. The lowest slot boots first.
@@ -171,10 +171,10 @@ type Network struct {
 	Device *os.File
 	// MTU is advertised to the guest. Zero selects the default.
 	MTU int
-	// The following fields apply only to Veth interfaces; other guests request their addresses
-	// themselves. End is the name of the veth end that the guest takes, and Addresses and Gateways
-	// are its configuration. Drop deletes the pair if no guest has taken it, and is nil for other
-	// kinds.
+	// The following fields apply only to Veth interfaces; with other kinds, the guest requests its
+	// addresses itself. End is the name of the veth end that moves into the guest, and Addresses
+	// and Gateways are the configuration of that end. Drop deletes the veth pair if no guest has
+	// taken it. Drop is nil for other kinds.
 	End       string
 	Drop      func()
 	Addresses []netip.Prefix
@@ -286,7 +286,8 @@ type Guest interface {
 	PID() int
 	// Status returns the guest's status. It takes at most one second.
 	Status(ctx context.Context) (Status, error)
-	// Platform returns the platform with which the guest's saved memory is compatible.
+	// Platform returns the guest's machine type and hypervisor version, which determine where its
+	// saved memory can be restored.
 	Platform(ctx context.Context) (Platform, error)
 	// PowerDown asks the guest agent to shut the guest down, or presses the ACPI power button if no
 	// agent responds. It does not wait for the shutdown.

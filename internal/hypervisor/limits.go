@@ -21,7 +21,7 @@ func Overhead(cpus int, memory int64, a Acceleration) int64 {
 	const (
 		process   = 96 << 20
 		processor = 8 << 20
-		// 1/perMemory of the guest's memory covers page tables and in-flight disk I/O.
+		// Page tables and in-flight disk I/O are estimated at 1/perMemory of the guest's memory.
 		perMemory = 64
 	)
 	n := int64(process) + int64(cpus)*processor + memory/perMemory

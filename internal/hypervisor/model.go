@@ -77,7 +77,8 @@ const (
 	FloppyDrive Bus = "floppy"
 	// TPMStore holds the TPM state. A guest with such a disk gets a TPM.
 	TPMStore Bus = "tpm"
-	// Idle holds the state of a device that the guest currently does not have.
+	// Idle is for a disk that holds the state of a device, such as a TPM, that the guest currently
+	// does not have.
 	Idle Bus = "idle"
 )
 

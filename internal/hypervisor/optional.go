@@ -95,8 +95,9 @@ func IncomingSocket(dir string) string { return filepath.Join(dir, "incoming.soc
 type Migrator interface {
 	// Send copies the guest's state over conn while the guest keeps running. It returns nil once
 	// the guest is paused and only the final pass remains. The guest owns conn and the transfer's
-	// resources until Finish or StopSending. If Send ends for any other reason, including ctx, the
-	// guest keeps running. progress is called periodically and at least once.
+	// resources until Finish or StopSending. If Send ends for any other reason, including
+	// cancellation of ctx, the guest keeps running. progress is called periodically and at least
+	// once.
 	Send(ctx context.Context, conn net.Conn, progress func(Transfer)) error
 	// Finish sends the remaining state after Send and returns once the destination has all of it.
 	// The guest then stays paused until Resume. After an error, the guest may have resumed.
@@ -110,8 +111,8 @@ type Migrator interface {
 // Transfer is the progress of a migration.
 type Transfer struct {
 	SentBytes, RemainingBytes, TotalBytes uint64
-	// Downtime is how long the guest was paused before the destination had all its state. Until
-	// then it is the current estimate.
+	// Downtime is how long the guest was paused before the destination had all its state. While the
+	// migration is in progress, it is the current estimate.
 	Downtime time.Duration
 	// Passes is the number of passes over the guest's memory.
 	Passes int
@@ -130,7 +131,7 @@ type Restorer interface {
 // Saver is a Guest whose memory can be saved.
 type Saver interface {
 	// PrepareSave does preparatory work that shortens Save, and reports whether the guest can keep
-	// running during it.
+	// running while its memory is saved.
 	PrepareSave(ctx context.Context) (SaveMode, error)
 	// Save saves the current memory and device state of a paused guest. If live is true, which
 	// PrepareSave must have allowed, Save returns as soon as the guest is running again, and reads
@@ -195,7 +196,8 @@ type Resizer interface {
 	Resize(ctx context.Context, to Size) error
 }
 
-// Size is a guest's vCPU count and the memory that it holds or may claim at any time.
+// Size is a guest's vCPU count and memory size. The memory size includes memory that the guest does
+// not hold yet but may claim at any time.
 type Size struct {
 	CPUs        int
 	MemoryBytes int64

@@ -18,14 +18,15 @@ import (
 // executable, or a tarball of files.
 const App Format = "app"
 
-// AppDisk is a bootable disk that runs an app. It can be built from any input that App accepts.
+// AppDisk is the format of a bootable disk that runs an app. Such a disk can be built from any
+// input that the App format accepts.
 const AppDisk Format = "app-disk"
 
 // RegistryScheme is the URL prefix of an image in a registry, as in oci://nginx:1.27.
 const RegistryScheme = "oci://"
 
-// ClusterScheme is the URL prefix of an app image in this cluster from which a disk is built, as in
-// image://nginx.
+// ClusterScheme is the URL prefix that names one of this cluster's app images as the source of a
+// disk, as in image://nginx.
 const ClusterScheme = "image://"
 
 // Apps converts app images to a single archive format.

@@ -14,7 +14,7 @@ func (g *Received) Fill(ctx context.Context, uri string, progress func(Progress)
 }
 
 // Spool is a temporary file for data in transit. It is deleted when closed. Writes fail with
-// ErrNoSpace instead of using space that is not available to images.
+// ErrNoSpace once the free space that the store may use for images is exhausted.
 type Spool struct {
 	file *os.File
 	to   io.Writer

@@ -189,8 +189,8 @@ func withSnapshot(t *testing.T, disk []byte) []byte {
 	return b
 }
 
-// A raw disk that appears truncated is accepted if the format is explicitly raw, and otherwise
-// rejected with that advice.
+// A raw disk that appears truncated is accepted if the format is explicitly raw. Otherwise it is
+// rejected with advice to set that format.
 func TestExplicitRawFormat(t *testing.T) {
 	beyond := rawDisk(4 * mib)
 	copy(beyond[446:], []byte{0x80, 0, 0, 0, 0x83, 0, 0, 0, 63, 0, 0, 0, 0, 64, 0, 0}) // 16,384 sectors

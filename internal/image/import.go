@@ -235,7 +235,7 @@ func (s *Store) ingest(ctx context.Context, g *Received, r Request, progress fun
 		if err != nil {
 			return err
 		}
-		if g.trusted { // a qcow2 file is checked for truncation against its real length
+		if g.trusted { // only for raw: a qcow2 file's truncation check needs its unpadded length
 			size = whole
 		}
 	}
@@ -285,8 +285,8 @@ func (s *Store) openInput(ctx context.Context, r Request, progress func(Progress
 	return in, nil
 }
 
-// check verifies the received data against the announced size and the checksum want. An empty want
-// matches any data.
+// check verifies the received data against the announced size and the expected SHA-256 in want. If
+// want is empty, the checksum is not verified.
 func (in *incoming) check(want string) error {
 	if in.total > 0 && in.n != in.total {
 		return notImagef("image is truncated: received %d of %d bytes", in.n, in.total)

@@ -52,7 +52,8 @@ const MaxSize = volume.MaxSize
 // sector is the disk sector size in bytes.
 const sector = volume.SectorSize
 
-// peekSize covers every signature that detectFormat recognizes.
+// peekSize is the number of leading bytes read for format detection. It covers every signature that
+// detectFormat recognizes.
 const peekSize = 128 << 10
 
 // notImagef returns an error that matches ErrNotImage but has only the formatted text as its

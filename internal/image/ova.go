@@ -26,7 +26,8 @@ const (
 	maxOVAItems           = 4096
 )
 
-// Hints describes the machine that a disk came from. Zero values mean unspecified.
+// Hints describes the hardware of the machine that a disk was exported from. Zero values mean
+// unspecified.
 type Hints struct {
 	CPUs        int
 	MemoryBytes int64

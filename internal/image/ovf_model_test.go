@@ -10,8 +10,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// The disk bus and NIC model survive a product that drops Argon's own element. VirtualBox adds its
-// own section.
+// The disk bus and NIC model are recovered from the standard OVF items if another product drops
+// Argon's own element. The firmware and MAC address are read from the section that VirtualBox adds.
 func TestModelFromStandardOVF(t *testing.T) {
 	const vbox = `<Machine><Hardware><Firmware type="EFI64"/><Network><Adapter MACAddress="080027000001"/>
 <Adapter enabled="true" MACAddress="080027000002"/></Network></Hardware></Machine></VirtualSystem>`

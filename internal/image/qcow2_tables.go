@@ -85,7 +85,8 @@ func (w *qcow2Walk) read(p []byte, offset uint64) error {
 	return nil
 }
 
-// checkL2 checks the clusters of an L2 table whose first entry maps the disk offset guest.
+// checkL2 checks the clusters of an L2 table. guest is the virtual disk offset that the table's
+// first entry maps.
 func (w *qcow2Walk) checkL2(table []byte, guest uint64) error {
 	for ; len(table) > 0 && guest < w.size; table, guest = table[w.entrySize():], guest+w.clusterSize() {
 		entry, used := binary.BigEndian.Uint64(table), w.clusterSize()
@@ -95,7 +96,7 @@ func (w *qcow2Walk) checkL2(table []byte, guest uint64) error {
 				return err
 			}
 			continue
-		case w.subclusters: // up to the last allocated subcluster of 32
+		case w.subclusters: // a cluster has 32 subclusters; count up to the last allocated one
 			used = uint64(bits.Len32(binary.BigEndian.Uint32(table[12:]))) * (w.clusterSize() / 32)
 		case entry&qcow2Zero != 0:
 			continue
@@ -107,8 +108,9 @@ func (w *qcow2Walk) checkL2(table []byte, guest uint64) error {
 	return nil
 }
 
-// checkCompressed checks a compressed cluster. Its entry gives the length in sectors only, and a
-// complete file may end within the last one. Only decompression can tell in that case.
+// checkCompressed checks that a compressed cluster lies inside the file. The L2 entry gives the
+// cluster's length only in whole sectors, and a complete file may end within the last of them. In
+// that case the cluster must be decompressed to find out whether it is complete.
 func (w *qcow2Walk) checkCompressed(entry uint64) error {
 	offsetBits := 62 - (w.clusterBits - 8)
 	offset := entry & (1<<offsetBits - 1)

@@ -18,8 +18,8 @@ import (
 // returns the argument that names the disk there.
 type operand func(context.Context, *sandbox.Sandbox) (string, error)
 
-// input names a disk in the file for --image-opts. QEMU never probes the format, and sees only
-// the disk's part of the file.
+// input returns an operand, in --image-opts syntax, for one disk in the received file. QEMU never
+// probes the format, and sees only that disk's byte range.
 func (g *Received) input(d disk) operand {
 	return func(_ context.Context, box *sandbox.Sandbox) (string, error) {
 		size := d.size
@@ -39,8 +39,8 @@ func outputFile(f *os.File) operand {
 	return func(_ context.Context, box *sandbox.Sandbox) (string, error) { return box.Output(f.Name()) }
 }
 
-// nbdExport names an export such as nbd+unix:///name?socket=path. The sandbox cannot open the
-// socket, so it inherits a connection.
+// nbdExport returns an operand for an export such as nbd+unix:///name?socket=path. The sandbox
+// cannot open the socket, so it inherits a connection.
 func nbdExport(uri string) operand {
 	return func(ctx context.Context, box *sandbox.Sandbox) (string, error) {
 		u, err := url.Parse(uri)

@@ -36,7 +36,7 @@ func checkVDI(r io.ReaderAt, size int64) (uint64, error) {
 		return 0, notImagef("the vdi file is damaged: %d blocks of %d bytes", allocated, block)
 	case data+block*allocated > uint64(size):
 		return 0, notImagef("the vdi file is damaged or truncated: it has %d bytes, but its header declares %d", size, data+block*allocated)
-	case uint64(le.Uint32(b[0x154:]))+4*uint64(le.Uint32(b[0x180:])) > uint64(size): // QEMU would allocate it
+	case uint64(le.Uint32(b[0x154:]))+4*uint64(le.Uint32(b[0x180:])) > uint64(size): // QEMU would allocate memory for the whole block map
 		return 0, notImagef("the vdi file is damaged or truncated: its block map ends beyond its %d bytes", size)
 	}
 	return disk, nil

@@ -36,7 +36,8 @@ type xzScanner struct {
 	r   io.Reader
 	err error
 
-	// The scanner skips skip bytes, then collects need bytes in part and passes them to then.
+	// The scanner discards the next skip bytes, collects the following need bytes in part, and
+	// passes them to the callback stored in the then field.
 	skip, need int
 	then       func(part []byte) error
 	part       []byte

@@ -21,11 +21,10 @@ type Publication struct {
 	Machine string // the machine's name, for messages
 	// ServerID is the server that runs the machine, or empty if it is not running.
 	ServerID string
-	// Placement distinguishes one start of the machine from the next. Connections are closed when
-	// it changes.
+	// Placement identifies one start of the machine. Open connections are closed when it changes.
 	Placement uint64
-	// Unhealthy makes other publications of the same port preferred. A port has several
-	// publications if it belongs to the instances of an app.
+	// Unhealthy means that this publication is tried only after the healthy publications of the
+	// same port. A port has several publications if it belongs to the instances of an app.
 	Unhealthy bool
 }
 
@@ -147,8 +146,8 @@ func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	return good
 }
 
-// listener serves one published port. The fields from mu on are shared with its connections. The
-// others are owned by reconcile.
+// listener serves one published port. The fields after mu are guarded by it and shared with the
+// connections' goroutines. The other fields are used only by reconcile.
 type listener struct {
 	ports        *Ports
 	socket       io.Closer // nil if the port is not open
@@ -264,7 +263,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 		if err != nil {
 			l.ports.o.Log.Warn("failed to accept connection on published port", "port", l.pub.Port, "err", err)
 			select {
-			case <-time.After(100 * time.Millisecond): // too many open files
+			case <-time.After(100 * time.Millisecond): // back off; the usual cause is too many open files
 				continue
 			case <-ctx.Done():
 				return
@@ -387,8 +386,8 @@ func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 	spliceUntil(ctx, conn, guest)
 }
 
-// acceptTunnel reads a tunnel's header and connects to the guest. On success, it holds a token of
-// p.tunnelled.
+// acceptTunnel reads a tunnel's header and connects to the guest. On success, it has acquired a
+// slot in the p.tunnelled semaphore, which the caller must release.
 func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn, target Target, err error) {
 	answer := func(b byte) error {
 		_, err := conn.Write([]byte{b})

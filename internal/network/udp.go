@@ -36,7 +36,7 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		}
 		from, ok := address.(*net.UDPAddr)
 		if err != nil || !ok {
-			continue // an undeliverable reply, which affects only that client
+			continue // The error is about an undeliverable reply, which affects only one client.
 		}
 		s := flows[from.AddrPort()]
 		if s == nil || s.ended() {
@@ -51,7 +51,8 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 	}
 }
 
-// newFlow creates the flow for a new client. It returns nil if there are too many.
+// newFlow creates the flow for a new client. It returns nil if the connection limit has been
+// reached.
 func (l *listener) newFlow(ctx context.Context, conn net.PacketConn, from *net.UDPAddr, flows map[netip.AddrPort]*udpFlow) *udpFlow {
 	for key, s := range flows { // prune flows that ended since the last call
 		if s.ended() {

@@ -38,8 +38,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// world runs the API of server "a" against a real catalog. The test plays the part of the agents
-// and controllers.
+// fixture runs the API of server "a" against a real catalog. Each test simulates the agents and
+// controllers itself.
 type world struct {
 	t     *testing.T
 	etcd  *catalogtest.Etcd
@@ -204,8 +204,8 @@ func (w *world) serve(h http.Handler) {
 	w.secrets = argonv1connect.NewSecretServiceClient(c, s.URL)
 }
 
-// agents simulates the agents and controllers on every catalog change. It creates and removes
-// replicas, and removes machines.
+// agents starts a goroutine that simulates the agents and controllers on every catalog change. It
+// creates and removes replicas, and removes machines.
 func (w *world) agents() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
@@ -352,7 +352,8 @@ func (c fakeConnection) Close() {
 type fakeDisk struct {
 	mu   sync.Mutex
 	data []byte
-	// fails is the error returned once the next after requests have succeeded.
+	// If fails is set, the number of requests given by after still succeed, and all later requests
+	// return fails.
 	fails error
 	after int
 }

@@ -31,8 +31,8 @@ func dbSpec() *argonv1.AppSpec {
 	}
 }
 
-// worldWithApp returns a world with the app "db", whose only instance "db" runs on server a with
-// the volume "data".
+// fixtureWithApp returns a fixture with the app "db", whose only instance "db" runs on server a
+// with the volume "data".
 func worldWithApp(t *testing.T) (w *world, volumeID string) {
 	w = newWorld(t)
 	withKeys(w)
@@ -56,8 +56,9 @@ func worldWithApp(t *testing.T) (w *world, volumeID string) {
 	return w, volumeID
 }
 
-// Every method of MachineService that names a machine rejects an app instance, unless it only reads
-// the record. New methods are found by reflection.
+// Every MachineService method that takes a machine name must reject an app instance, unless the
+// method only reads the record. The test lists the methods by reflection, so it also covers new
+// ones.
 func TestMachineMethodsRejectInstances(t *testing.T) {
 	w, _ := worldWithApp(t)
 	server := httptest.NewUnstartedServer(ForSocket(New(w.local, w.parts.Log).Handler()))
@@ -77,7 +78,8 @@ func TestMachineMethodsRejectInstances(t *testing.T) {
 				req.Set(f, protoreflect.ValueOfString(value))
 			}
 		}
-		// In gRPC all kinds of methods have the same wire format.
+		// In gRPC, unary and streaming methods share a wire format, so a bidirectional stream can
+		// call any method.
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		url := server.URL + "/" + string(service.FullName()) + "/" + string(method.Name())
 		stream := connect.NewClient[dynamicpb.Message, emptypb.Empty](server.Client(), url, connect.WithGRPC()).CallBidiStream(ctx)

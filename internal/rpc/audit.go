@@ -41,7 +41,8 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
-	// A confined server could displace other entries, with its own calls or with calls that it forwards.
+	// Do not store entries for calls that entered through a confined server. Such a server could
+	// push other entries out of the audit log, with its own calls or with calls that it forwards.
 	recorded := !record.Confined(p.View.State().Servers.Get(p.EntryServer(ctx))) && p.Store.Audit.Append(ctx, e) == nil
 	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
 }

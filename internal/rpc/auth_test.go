@@ -77,8 +77,8 @@ func TestAuthorize(t *testing.T) {
 	}
 }
 
-// Servers that are waiting for quorum can still exchange introductions, which they may need in
-// order to find each other.
+// Servers that are waiting for quorum can still call Introduce, which exchanges their addresses.
+// They may need it in order to find each other.
 func TestIntroductionsNeedNoCatalog(t *testing.T) {
 	api := New(&fakeLocal{}, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {
@@ -90,7 +90,7 @@ func TestIntroductionsNeedNoCatalog(t *testing.T) {
 	}
 }
 
-// A server that has just joined is recognized even if the view is stale.
+// A call from a server that has just joined is authorized even if the cached catalog view is stale.
 func TestNewServerMayCall(t *testing.T) {
 	w := newWorld(t)
 	late := *w.parts

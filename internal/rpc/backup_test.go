@@ -25,7 +25,8 @@ func (h heldBackups) Backup(ctx context.Context, _ bool, send func([]byte) error
 	return err
 }
 
-// Each backup in progress keeps a copy of the catalog on the voter's disk.
+// A confined server may run only one backup at a time, because each backup in progress keeps a copy
+// of the catalog on the voter's disk.
 func TestConfinedServerGetsOneBackupAtATime(t *testing.T) {
 	w := confinedWorld(t)
 	held := heldBackups{w.parts.Members, make(chan struct{})}

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// withRunning returns a world in which machine web, with two disks, runs on server a. Its fake
+// withRunning returns a fixture in which machine web, with two disks, runs on server a. Its fake
 // agents create replicas and take snapshots. Each test decides what happens to checkpoints.
 func withRunning(t *testing.T) *world {
 	t.Helper()
@@ -79,7 +79,8 @@ func (w *world) completeCheckpoints() {
 	w.t.Cleanup(func() { cancel(); done.Wait() })
 }
 
-// save completes one checkpoint. After a conflict, the next pass retries.
+// completeCheckpoint completes one checkpoint. After a conflict, the next pass of
+// completeCheckpoints retries.
 func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 	c := proto.CloneOf(st.Checkpoints.Get(id))
 	m := proto.CloneOf(st.Machines.Get(c.GetMachineId()))
@@ -106,7 +107,7 @@ func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 	_ = txn.Put(c).Commit(ctx)
 }
 
-// checkpointed returns a world in which machine web is stopped and has a checkpoint named "then".
+// checkpointed returns a fixture in which machine web is stopped and has a checkpoint named "then".
 func checkpointed(t *testing.T) *world {
 	t.Helper()
 	w := withRunning(t)
@@ -390,8 +391,8 @@ func TestConcurrentCheckpointCalls(t *testing.T) {
 	}
 }
 
-// Each guest that resumes from a checkpoint gets a new VM generation ID. A machine that was saved
-// without that device gets none.
+// Each guest that resumes from a checkpoint gets a new VM generation ID, unless it was saved
+// without a generation ID device.
 func TestGenerationIDs(t *testing.T) {
 	for name, old := range map[string]bool{"with generation ID device": false, "without generation ID device": true} {
 		t.Run(name, func(t *testing.T) {

@@ -84,8 +84,8 @@ func TestRevokedClient(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, "[LIST client]")
 }
 
-// A certificate that was issued before certificates were recorded is listed after its first use,
-// and can be revoked.
+// A client certificate from a version that did not record certificates in the catalog is listed
+// after its first use, and can be revoked.
 func TestUnrecordedClient(t *testing.T) {
 	w := newWorld(t)
 	old := w.asClient("9", "dave")

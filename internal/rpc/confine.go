@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file limits a confined server to the objects assigned to it (docs/decisions/0053 and 0067).
-// A compromised server can claim to forward a call for any user, so the calls that it forwards
-// have no more rights than its own.
+// This file limits a confined server, which is a server that never votes, to the objects assigned
+// to it (docs/decisions/0053 and 0067). A compromised server can claim to forward a call for any
+// user, so a forwarded call has no more rights than the forwarding server.
 
 // checkServer decides whether the server that makes or forwards a call may do so.
 func checkServer(st *catalog.State, c ops.Caller, perm *argonv1.Permission) error {
@@ -40,7 +40,8 @@ func errRemovedServer(id string) error {
 	return ops.Errorf(ops.ReasonNotAllowed, "%s is not part of this cluster any more", ops.Resource{Kind: "server", Name: id})
 }
 
-// objectOf returns the object that a request is about, as its permission declares.
+// objectOf returns the object that a request refers to. The method's permission declares which
+// request field names it.
 func objectOf(perm *argonv1.Permission, request any) ops.ObjectRef {
 	ref := ops.ObjectRef{Kind: perm.GetResource(), IsName: perm.GetNameField() != ""}
 	if m, ok := request.(proto.Message); ok {
@@ -76,7 +77,8 @@ func (a *API) authorizeObject(ctx context.Context, procedure string, request any
 	case s.Has(ref):
 		return nil
 	case st.ScopeServerID != "" && procedure == argonv1connect.ImageServiceFetchImageProcedure:
-		// This server's part of the catalog does not include the caller's containers.
+		// This server has only a partial view of the catalog, without the caller's containers, so
+		// ask a voter.
 		voter := argonv1connect.NewImageServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter")
 		_, err := voter.CheckImageAccess(ctx, connect.NewRequest(&argonv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo}))
 		return err

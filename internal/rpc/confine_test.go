@@ -45,8 +45,8 @@ func (w *world) changeServer(id string, change func(*argonv1.Server)) {
 
 func neverVotes(s *argonv1.Server) { record.SetRole(s, record.RoleVote, false) }
 
-// confinedWorld has voter A and confined server B. Each has a machine with an image and a secret,
-// and a volume. The objects are named "a" and "b" after their server.
+// confinedFixture returns a fixture with voter A and confined server B. Each server has a machine
+// with an image and a secret, and a volume. The objects are named "a" and "b" after their server.
 func confinedWorld(t *testing.T) *world {
 	w := newWorld(t)
 	withKeys(w)
@@ -66,7 +66,8 @@ func confinedWorld(t *testing.T) *world {
 	return w
 }
 
-// The lists are spelled out, so opening a user's RPC to confined servers takes a second edit.
+// The test lists the RPCs that confined servers may call, so that allowing another one requires a
+// deliberate change here as well.
 func TestConfinedServerProcedures(t *testing.T) {
 	w := confinedWorld(t)
 	api := New(w.local, w.parts.Log)
@@ -141,7 +142,8 @@ func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
 	}
 }
 
-// partOf returns the API of server C, which holds only its own part of the catalog.
+// partialViewServer adds server C and returns a fixture for its API. The server holds only its own
+// part of the catalog.
 func (w *world) partOf() *world {
 	w.addServer("c")
 	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "C", Serial: "1"}))
@@ -206,7 +208,7 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 			w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}}))
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			defer time.AfterFunc(20*time.Second, cancel).Stop() // only to fail instead of hanging
+			defer time.AfterFunc(20*time.Second, cancel).Stop() // detects hangs
 			stream, err := w.as(tt.caller).machines.WatchMachine(ctx, connect.NewRequest(&argonv1.WatchMachineRequest{Name: "web"}))
 			w.must(err)
 			defer stream.Close()
@@ -239,12 +241,13 @@ func TestRemovedServerIsDisconnected(t *testing.T) {
 	wantError(t, err, connect.CodePermissionDenied, "not part of this cluster")
 	select {
 	case <-closed:
-	case <-time.After(20 * time.Second): // only to fail instead of hanging
+	case <-time.After(20 * time.Second): // detects hangs
 		t.Error("the connection stayed open")
 	}
 }
 
-// The identity in a forwarded call is the confined server's own claim, and must not reach the catalog.
+// The caller identity in a forwarded call is only the confined server's claim, so it must not be
+// recorded in the catalog.
 func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 	w := confinedWorld(t)
 	before := w.view.State().Revision

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
-// Admit needs no certificate, and a request is decoded before its token is checked.
+// An overly complex request must be rejected before it is decoded. Anyone can send one, because
+// Admit needs no certificate and its request is decoded before the token is checked.
 func TestComplexRequestIsRefusedBeforeDecoding(t *testing.T) {
 	body := `{"unknown":[` + strings.Repeat("{},", int(protolimit.Default)) + `{}]}`
 	req := httptest.NewRequest(http.MethodPost, argonv1connect.ClusterServiceAdmitProcedure, strings.NewReader(body))

@@ -73,7 +73,7 @@ func (f *fakeGuests) Thaw(context.Context, string) error {
 	return nil
 }
 
-// withMachine returns a world with a machine that runs on the local server.
+// withMachine returns a fixture with a machine that runs on the local server.
 func withMachine(t *testing.T) (*world, *fakeGuests) {
 	t.Helper()
 	w := newWorld(t)

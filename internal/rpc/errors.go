@@ -18,8 +18,9 @@ func addDetail(err *connect.Error, detail *argonv1.ErrorDetail) {
 	}
 }
 
-// asConnect converts the error of a call to a Connect error. An error without a reason code gets
-// one, and its message is reduced to one line. All errors of calls pass through here.
+// asConnect converts the error of a call to a Connect error. Every error that a call returns passes
+// through here. An error without a reason code is assigned one, and its message is reduced to one
+// line.
 func (a *API) asConnect(ctx context.Context, procedure string, err error) error {
 	var known *ops.Error
 	if errors.As(err, &known) {

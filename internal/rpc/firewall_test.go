@@ -30,8 +30,8 @@ func subnetPeer(subnet string) *argonv1.FirewallPeer {
 
 type peerList = []*argonv1.FirewallPeer
 
-// newFirewall returns a world with machines web and db in network shop, desk in the bridged network
-// office, and alone in no network.
+// newFirewallFixture returns a fixture with four machines: "web" and "db" in the overlay network
+// "shop", "desk" in the bridged network "office", and "alone" in no network.
 func newFirewall(t *testing.T) *world {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))

@@ -8,8 +8,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// office creates the bridged network office, to which only server A has a bridge, and two overlay
-// networks. It also creates the given machines, each written as NAME@NETWORK.
+// createTestNetworks creates the overlay networks "shop" and "cellar" (isolated), and the bridged
+// network "office", whose bridge only server A has. It also creates the given machines, each
+// written as NAME@NETWORK.
 func (w *world) office(machines ...string) {
 	w.t.Helper()
 	for _, id := range []string{"A", "B"} {

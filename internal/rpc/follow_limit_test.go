@@ -21,7 +21,7 @@ func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
 	for i := range clusterops.MaxFollowStreams + 1 {
 		stream := argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
 		defer func() { _, _ = stream.CloseRequest(), stream.CloseResponse() }()
-		_ = stream.Send(&argonv1.FollowCatalogRequest{}) // Receive returns the reason.
+		_ = stream.Send(&argonv1.FollowCatalogRequest{}) // If Send fails, Receive returns the cause.
 		if _, err := stream.Receive(); (err == nil) != (i < clusterops.MaxFollowStreams) {
 			t.Errorf("stream %d: got %v; the limit is %d", i+1, err, clusterops.MaxFollowStreams)
 		}

@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// If etcd does not respond to the write that records an image, the image's data is kept. It is
-// deleted only if the record is known not to exist.
+// If the catalog write that records an image times out, the write may still have succeeded, so the
+// image's data is kept. The data is deleted only if the record is known not to exist.
 func TestImageThatMayBeRecorded(t *testing.T) {
 	w := newWorld(t)
 	store, err := catalog.Open(t.Context(), w.etcd.Client("slow"))
@@ -58,7 +58,8 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 	}
 }
 
-// An image may have hundreds of clones, which a single transaction marks for flattening.
+// Removing an image with hundreds of clones marks all of them for flattening in a single
+// transaction.
 func TestRemoveImageWithManyClones(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))

@@ -57,7 +57,8 @@ func TestLocalVolumes(t *testing.T) {
 	w.must(err)
 	_, err = call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "b"})
 	w.must(err)
-	// A restart would stop the machine and leave no server to start it on.
+	// The restart must be rejected, because it would stop the machine and no server could start it
+	// again.
 	_, err = call(t, w.machines.RestartMachine, &argonv1.RestartMachineRequest{Name: "db"})
 	wantError(t, err, connect.CodeResourceExhausted, "scratch is local to server b, which is not accepting machines")
 	st, err = w.parts.CurrentState(t.Context())

@@ -297,7 +297,8 @@ func echo(t *testing.T, stream *connect.BidiStreamForClient[argonv1.ConsoleReque
 	_ = stream.CloseResponse()
 }
 
-// onePeer is server B's API, which uses the same handlers with B's parts.
+// onePeer implements Peers for a cluster with one other server, B. Its clients call the same
+// handlers, running with B's components.
 type onePeer struct {
 	machines argonv1connect.MachineServiceClient
 	volumes  argonv1connect.VolumeServiceClient
@@ -374,7 +375,7 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-// TestNoQuorum stops the only voter.
+// TestNoQuorum checks how the API responds while the only voter is stopped.
 func TestNoQuorum(t *testing.T) {
 	w := newWorld(t)
 	w.etcd.Stop()

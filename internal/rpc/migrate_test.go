@@ -146,7 +146,8 @@ func TestConcurrentMigrationsOfOneMachine(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, "is not being migrated")
 }
 
-// Two machines are migrated concurrently to a server that has capacity for only one.
+// Of two machines that are migrated concurrently to a server with capacity for only one, exactly
+// one is accepted.
 func TestConcurrentMigrationsToOneServer(t *testing.T) {
 	w := newWorld(t)
 	w.addRunningMachine("web")

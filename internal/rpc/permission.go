@@ -51,8 +51,8 @@ func audited(procedure string) bool {
 	return verb != argonv1.Verb_VERB_READ && verb != argonv1.Verb_VERB_READ_LOGS
 }
 
-// authorize decides whether the caller may call a procedure at all. authorizeObject checks
-// the object once the request has been read.
+// authorize returns an error unless the caller may call the procedure. Access to the specific
+// object is checked later by authorizeObject, once the request has been read.
 func (a *API) authorize(ctx context.Context, procedure string) error {
 	c, perm := ops.CallerFrom(ctx), permissionOf(procedure)
 	switch {
@@ -78,7 +78,7 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	return nil
 }
 
-// checkAudience rejects the kinds of callers that a procedure is not for.
+// checkAudience returns an error if the permission's audience does not include this kind of caller.
 func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 	switch audience := perm.GetAudience(); {
 	case audience == argonv1.Audience_AUDIENCE_ANYONE:
@@ -95,9 +95,9 @@ func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 	return nil
 }
 
-// authorizeServer checks the server that makes or forwards a call. The view may not show a
-// server that has just joined or has just been given the vote role, so a denial is confirmed
-// against the current catalog.
+// authorizeServer checks the server that makes or forwards a call. The cached view may not yet show
+// that a server has joined or has been given the vote role, so a denial is confirmed against the
+// current catalog.
 func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.Permission) error {
 	p, err := a.parts()
 	if err != nil {
@@ -113,8 +113,9 @@ func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.P
 	return checkServer(st, c, perm)
 }
 
-// authorizeIntroduction admits servers even while the catalog is unreadable, which is when
-// introductions are needed. It rejects a server that is known to have been removed.
+// authorizeIntroduction authorizes the Introduce RPC, with which servers exchange their addresses.
+// It admits servers even while the catalog is unreadable, because that is when they need the RPC.
+// It rejects a server that is known to have been removed.
 func (a *API) authorizeIntroduction(c ops.Caller) error {
 	if c.Kind != ops.Server || c.By != nil {
 		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call Introduce")

@@ -28,7 +28,7 @@ func TestRemoveVolumeNeedsConsent(t *testing.T) {
 	}
 	w.must(w.snapshot("db", "monday"))
 	wantLosses(t, remove(), "snapshot db/monday")
-	w.must(w.snapshot("db", "tuesday")) // while the operator reads the prompt
+	w.must(w.snapshot("db", "tuesday")) // simulates a snapshot taken while the operator reads the confirmation prompt
 	wantLosses(t, remove("snapshot db/monday"), "snapshot db/monday", "snapshot db/tuesday")
 	w.must(remove("snapshot db/monday", "snapshot db/tuesday"))
 }

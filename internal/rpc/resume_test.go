@@ -34,7 +34,8 @@ func firstOf[Req, Res any](t *testing.T, n int, open func(context.Context, *conn
 	return list, err
 }
 
-// The stream is resumed from every position, also inside a transaction of several events.
+// The stream can be resumed from every position, including the middle of a transaction of several
+// events.
 func TestWatchEventsResumes(t *testing.T) {
 	w := newWorld(t)
 	write := func(reasons ...string) {
@@ -66,7 +67,8 @@ func TestWatchEventsResumes(t *testing.T) {
 	}
 }
 
-// Lines without a time, and equal lines, are resumed exactly, also across a rotation.
+// A log stream resumes at exactly the right line, even if lines are identical, have no timestamp,
+// or were rotated in between.
 func TestReadLogResumes(t *testing.T) {
 	w := newWorld(t)
 	w.local.logs = t.TempDir()

@@ -12,8 +12,9 @@ import (
 )
 
 // whileAuthorized aborts a call in progress when its client certificate is revoked, or when the
-// server that made or forwarded it is removed or loses the right to make it. It closes a
-// removed server's connection at its next request; an idle connection times out.
+// server that made or forwarded the call is removed or is no longer authorized. A removed server's
+// connection is closed when that server sends its next request. If it sends none, the connection
+// times out.
 func (a *API) whileAuthorized(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, p := ops.CallerFrom(r.Context()), a.local.Parts()
@@ -44,15 +45,17 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 	})
 }
 
-// revocable returns the condition under which a call may continue, or nil if it always may.
+// revocable returns a function that reports whether a call in progress is still authorized. It
+// returns nil if the call is never aborted.
 func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 	// A client that revokes its own certificate still gets the response.
 	client := c.Kind == ops.Client && path != argonv1connect.ClusterServiceRevokeClientProcedure
 	if path == vncPath {
 		path = argonv1connect.MachineServiceDisplayProcedure
 	}
-	// A server's unary calls finish, so it can remove itself. FollowCatalog ends after it has
-	// sent the removal, which is how the removed server learns of it.
+	// A server's unary calls are never aborted, so that a server can remove itself. FollowCatalog
+	// is not aborted either: it ends after sending the removal, which is how the server learns that
+	// it was removed.
 	method := methodOf(path)
 	server := c.Server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
 		path != argonv1connect.CatalogServiceFollowCatalogProcedure
@@ -66,7 +69,8 @@ func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 }
 
 // untilRevoked waits until authorized changes from true to false, and reports whether that happened
-// before ctx ended. A call that was never authorized is left to the interceptor, which explains why.
+// before ctx ended. A call that was never authorized is not aborted here, because the interceptor
+// rejects it with a proper error.
 func untilRevoked(ctx context.Context, view *catalog.View, authorized func(*catalog.State) bool, was bool) bool {
 	for {
 		changed := view.ChangedAmong(catalog.KindClient, catalog.KindServer)

@@ -19,8 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// withKeys gives the world's server a secret encryption key and creates what apps need to run,
-// including an image.
+// withKeys gives the test server a secret encryption key and creates everything that apps need to
+// run, including an image.
 func withKeys(w *world) {
 	w.t.Helper()
 	w.parts.Secrets = &secret.Keys{Dir: w.t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}

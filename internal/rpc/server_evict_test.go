@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/access"
 )
 
-// A compromised server keeps its lease, and must be removable anyway.
+// A compromised server may keep renewing its lease, but it must still be possible to remove it.
 func TestForcedRemovalOfLiveConfinedServer(t *testing.T) {
 	w := newWorld(t)
 	_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {

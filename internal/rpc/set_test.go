@@ -162,7 +162,7 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 }
 
 // Removing a machine removes the disks that were created with it and keeps the others. Creating a
-// machine whose name conflicts with a kept volume returns advice.
+// machine with the same name as a kept volume fails with advice on how to reuse the volume.
 func TestRemoveMachineKeepsSeparateVolumes(t *testing.T) {
 	w := newWorld(t)
 	w.agents()

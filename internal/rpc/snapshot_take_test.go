@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// withSlowSnapshots returns a world with the running machine "web", whose disk "root" completes
-// snapshots only when the test calls agentsPass. The returned API is the one that the world's
-// clients call.
+// withSlowSnapshots returns a test cluster with the running machine "web", whose disk "root"
+// completes snapshots only when the test calls agentsPass. It also returns the API that the
+// cluster's clients call.
 func withSlowSnapshots(t *testing.T) (*world, *API) {
 	t.Helper()
 	w := newWorld(t)
@@ -110,7 +110,8 @@ func TestSnapshotConsistency(t *testing.T) {
 	}
 }
 
-// A second freeze of one guest would fail, and its cleanup would thaw the first.
+// Freezes of one guest are serialized. A concurrent second freeze would fail, and its cleanup would
+// thaw the guest while the first freeze still needs it frozen.
 func TestFreezesDoNotOverlap(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}}
@@ -127,8 +128,8 @@ func TestFreezesDoNotOverlap(t *testing.T) {
 	}
 }
 
-// The temporary snapshot for a copy records its daemon from the start, and is removed when the
-// caller disconnects.
+// The temporary snapshot for CopyMachine records which daemon run created it, so that the
+// controller can remove it after a crash. It is also removed when the caller disconnects.
 func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	w.parts.RunID = "run"

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// withVolume returns a world with simulated agents and one volume.
+// withVolume returns a test cluster with simulated agents and one volume.
 func withVolume(t *testing.T, name string) *world {
 	t.Helper()
 	w := newWorld(t)

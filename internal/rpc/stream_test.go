@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// withSnapshotData returns a world with one in-memory volume, "db". It has two snapshots: monday,
-// and tuesday, which differs from it in a small part.
+// withSnapshotData returns a test cluster with one in-memory volume, "db". The volume has two
+// snapshots, monday and tuesday, which differ slightly.
 func withSnapshotData(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesday []byte) {
 	t.Helper()
 	w = withVolume(t, "db")

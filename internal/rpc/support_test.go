@@ -74,7 +74,8 @@ func TestSupportBundle(t *testing.T) {
 	wantError(t, stream.Err(), connect.CodeInvalidArgument, "directory")
 }
 
-// A server with a partial catalog collects the bundle itself, with the status from a voter.
+// A server that has only part of the catalog collects the bundle itself, but fetches the cluster
+// status from a voter.
 func TestSupportBundleOnNonVoter(t *testing.T) {
 	w := confinedWorld(t)
 	c := w.partOf()

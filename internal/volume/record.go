@@ -29,8 +29,8 @@ func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error
 	return wasClean, nil
 }
 
-// Deposed returns ErrDeposed if the record's epoch differs from epoch, which is either the
-// primary's epoch or the one on which a decision was based.
+// Deposed returns ErrDeposed if the epoch in the volume's record differs from the given epoch.
+// Callers pass either the primary's own epoch or the epoch on which they based a decision.
 func Deposed(v *argonv1.Volume, epoch uint64) error {
 	if v.GetEpoch() == epoch {
 		return nil

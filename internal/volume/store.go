@@ -66,8 +66,8 @@ type ReplicaSpec struct {
 type CreateResult struct {
 	// Incarnation distinguishes the replica from an earlier one with the same ID.
 	Incarnation uint64
-	// EqualBefore is the generation before which the replica equals all others. Zero means that it
-	// shares no data with them.
+	// EqualBefore is a generation number: all data written before that generation is identical on
+	// the new replica and on the others. Zero means that the replica shares no data with them.
 	EqualBefore uint64
 }
 
@@ -97,9 +97,9 @@ type AttachRequest struct {
 	VolumeID string
 	// MachineID is empty for an attachment that is not for a machine.
 	MachineID string
-	// Epoch is the volume's epoch at the time of the decision. Attach fails with ErrDeposed if the
-	// record has a different epoch. Another server then attached first, and the caller must decide
-	// again whether to take over.
+	// Epoch is the volume's epoch at the time that the caller decided to attach. If the record now
+	// has a different epoch, another server has attached first: Attach fails with ErrDeposed, and
+	// the caller must decide again whether to take over.
 	Epoch uint64
 	// GuestRuns means that a guest from this server's previous attachment is still running. It must
 	// see every acknowledged write, flushed or not.

@@ -28,8 +28,8 @@ func QueueDepth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFligh
 // MaxInFlight is the maximum number of concurrent client requests per volume.
 const MaxInFlight = 256
 
-// SmallRead is the size in bytes up to which copying the data is faster than handing the read to
-// another goroutine.
+// SmallRead is the largest read, in bytes, for which copying the data directly is faster than
+// handing the read to another goroutine.
 const SmallRead = 16 << 10
 
 // Op is the type of a request.

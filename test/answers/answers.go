@@ -43,8 +43,8 @@ type Watch struct {
 	several map[netip.Addr]string
 }
 
-// Begin starts watching the given addresses on a network device. in runs a function on the host
-// that has the device.
+// Begin starts watching the given addresses on a network device. The in argument must run the
+// function that it is given on the host that has the device.
 func Begin(t testing.TB, in func(func() error) error, device string, ips ...netip.Addr) *Watch {
 	t.Helper()
 	w := &Watch{t: t, ips: ips, turns: map[netip.Addr]turns{}, several: map[netip.Addr]string{}}
@@ -67,7 +67,7 @@ func Begin(t testing.TB, in func(func() error) error, device string, ips ...neti
 	listening.Go(w.listen)
 	t.Cleanup(func() {
 		close(ended)
-		asking.Wait() // writing to a closed socket fails in several ways
+		asking.Wait() // stop probing first, because a write to a closed socket can fail with several different errors
 		_ = w.conn.Close()
 		listening.Wait()
 	})
@@ -131,7 +131,7 @@ func (w *Watch) handleARP(arp []byte, now time.Time) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	at := 2*int(w.asked) + 1 // unsolicited, after the latest request
+	at := 2*int(w.asked) + 1 // by default, treat the packet as an unsolicited claim made after the latest request
 	if question := binary.BigEndian.Uint32(to[2:]); arp[7] == reply && bytes.Equal(to, probeMAC(question)) {
 		at = 2 * int(question)
 	}
@@ -167,9 +167,9 @@ func (w *Watch) Turns(ip netip.Addr) []Turn {
 
 type turns []Turn
 
-// addClaim records that a host claimed the address, and returns the other hosts that did so during
-// its turn. Claims are ordered by request number rather than by time: 2n is a reply to request n,
-// and 2n+1 is an unsolicited claim before the next request.
+// addClaim records that host claimed the address, and returns the other hosts whose turns overlap
+// that host's turn. Claims are ordered by the sequence number at rather than by time: 2n is a reply
+// to request n, and 2n+1 is an unsolicited claim between requests n and n+1.
 func (t turns) addClaim(host string, at int, now time.Time) (_ turns, others []string) {
 	i := slices.IndexFunc(t, func(o Turn) bool { return o.Host == host && at-o.last <= 2*maxMissedProbes })
 	if i < 0 {

@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// Two hosts may own an address one after the other any number of times, but never at the same time.
+// TestTurns checks that two hosts may own an address one after the other any number of times, and
+// that overlapping claims are reported as a conflict.
 func TestTurns(t *testing.T) {
 	type said struct {
 		host string

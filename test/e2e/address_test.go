@@ -19,7 +19,7 @@ func startIsolatedServer(t *testing.T, address string) (dir string) {
 	ns := fmt.Sprintf("argon-address-%d", os.Getpid())
 	add := []string{"-n", ns, "addr", "add", address, "dev", "eth0"}
 	if strings.Contains(address, ":") {
-		add = append(add, "nodad") // no other host can have the address
+		add = append(add, "nodad") // skip duplicate address detection, because no other host can have the address
 	}
 	for _, args := range [][]string{
 		{"netns", "add", ns},

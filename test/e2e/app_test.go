@@ -154,7 +154,7 @@ func TestExamples(t *testing.T) {
 	must(t, c.S(3).Kill(t.Context()))
 	draw(150)
 	c.Argon(s, "app", "restart", "tickets")
-	draw(50) // all instances have been replaced
+	draw(50) // the restart has replaced all instances
 	c.Eventually("the prime count is correct", func() bool {
 		out, err := s.Exec(t.Context(), "app", "logs", "primes")
 		return err == nil && strings.Contains(out, "there are 1270607 primes below 20000000")

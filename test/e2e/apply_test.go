@@ -69,7 +69,8 @@ func TestApply(t *testing.T) {
 		}
 	}
 	c.Eventually("the app has the secret", sees("first-word-of-all"))
-	// The app ignores the signal, and would keep running without it too.
+	// The test app ignores the reload signal, so this only checks that the secret file is updated
+	// without a restart.
 	c.Argon(s, "app", "run", "reader", "--image", "app", "--memory", "64MiB", "--publish", "8082:80", "--secret", "db-password", "--reload-signal", "SIGCONT")
 	reads := func() (run, word string) {
 		run, word, _ = strings.Cut(c.Get("http://"+s.Address+":8082/file/run/secrets/db-password"), " ")

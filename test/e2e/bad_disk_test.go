@@ -62,7 +62,7 @@ func prepareProgressCheck(t *testing.T, c *harness.Cluster, home *devcluster.Ser
 	awaitCount(c, w, 10)
 	return func() {
 		t.Helper()
-		awaitCount(c, w, 1) // this response may already have been in flight
+		awaitCount(c, w, 1) // this response may have been sent before the fault, so it does not prove progress
 		awaitCount(c, w, 20)
 		c.Argon(home, "volume", "rm", "spare")
 		c.Eventually("the volume is gone", func() bool { _, err := c.Volume(home, "spare"); return err != nil })

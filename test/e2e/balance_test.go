@@ -30,7 +30,7 @@ func TestBalance(t *testing.T) {
 		c.Argon(s, "server", "drain", c.S(n).Name, "--evacuate", "--yes")
 	}
 	startCounter(t, c, "2", "--disk", harness.HasherDisk, "--may-move")
-	for i := range 4 { // The cap keeps them idle: moving a busy machine between servers that share a host gains nothing.
+	for i := range 4 { // The CPU cap keeps these machines idle. All test servers share one host, so moving a busy machine would not reduce the load.
 		c.Argon(s, "machine", "create", fmt.Sprintf("idle%d", i), "--image", "tiny", "--memory", "128MiB", "--cpus", "4", "--cpu-cap", "5%", "--replicas", "2")
 	}
 	var ends []func()

@@ -31,16 +31,16 @@ const (
 	isStopped   = argonv1.MachineState_MACHINE_STATE_STOPPED
 )
 
-// checkpointFixture is the cluster and the single guest that all checkpoint faults are injected
-// into.
+// checkpointFixture holds the cluster and the single guest that all subtests of
+// TestCheckpointFaults share.
 type checkpointFixture struct {
 	*harness.Cluster
 	netns bool
 	// watch verifies that no acknowledged write is lost. It must be stopped before the guest is
 	// restored to a checkpoint.
 	watch *harness.Watcher
-	// kept is the guest's last report before the checkpoint named keptName, which lasts for the
-	// whole test.
+	// kept is the guest's last report before the checkpoint named keptName was taken. That
+	// checkpoint exists for the whole test.
 	kept counter.Report
 }
 
@@ -64,7 +64,8 @@ func (r machineRecords) newest() *argonv1.Checkpoint {
 	return c
 }
 
-// These predicates recognize, from the records, the steps at which faults are injected.
+// Each of these predicates reports whether the records show that an operation has reached a step at
+// which a fault is injected.
 var (
 	memorySaveStarted     = func(r machineRecords) bool { return r.newest().GetState() == cpTaking }
 	diskSnapshotRequested = func(r machineRecords) bool {

@@ -62,7 +62,7 @@ func TestCheckpoints(t *testing.T) {
 	runScenarios(t, devcluster.Options{Servers: 3}, "2",
 		machineScenario{"resume from a checkpoint", resumesFromCheckpoint},
 		machineScenario{"suspend and resume", suspendedAndResumed},
-		machineScenario{"resume after server failure", lostAndResumed}, // leaves the failover policy changed
+		machineScenario{"resume after server failure", lostAndResumed}, // runs last because it does not restore the failover policy
 	)
 }
 
@@ -278,7 +278,7 @@ func corruptReplicaByte(t *testing.T, dir, volumeID string, at int64) {
 		defer f.Close()
 		b := make([]byte, 1)
 		if _, err := f.ReadAt(b, at); err != nil {
-			return nil // another of the replica's files
+			return nil // the file is too short to be the data file
 		}
 		found++
 		b[0] ^= 1

@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A container on a confined server gets its certificate, keys, messages and streams through a voter.
+// TestServicesOnConfinedServer checks that a container on a confined server gets its certificate,
+// key-value store, messages and streams through a voter.
 func TestServicesOnConfinedServer(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true})

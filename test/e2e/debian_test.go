@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// These are the cloud-init inputs in addition to the user and the SSH key. The interface name takes
-// effect only if cloud-init has read the configuration.
+// These are the cloud-init inputs in addition to the user and the SSH key. The interface name in
+// networkConfig takes effect only if cloud-init has read that configuration.
 const (
 	userData = `#cloud-config
 write_files:
@@ -147,7 +147,8 @@ func (d *debian) checkSnapshotFreeze(t *testing.T) {
 func (d *debian) keepsTime(t *testing.T) {
 	other := d.connectRemotely()
 	behind := func() time.Duration {
-		// The reading is taken after this timestamp, so a slow guest cannot inflate the lag.
+		// The guest reads its clock after this timestamp is taken, so a slow response cannot make
+		// the clock appear further behind.
 		requested := time.Now()
 		seconds, err := strconv.ParseFloat(d.user.mustRun(t, "date +%s.%N"), 64)
 		must(t, err)
@@ -189,8 +190,8 @@ func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snaps
 }
 
 // migratesUnderLoad live-migrates the database under load from four clients in another machine on
-// the same network. Connections through a published port would end with the server that they came
-// through.
+// the same network. The clients do not use a published port, because such connections are tied to
+// the server that accepted them.
 func (d *debian) migratesUnderLoad(t *testing.T) {
 	pgbench := "pgbench -h " + d.name + " -U argon "
 	d.app.eventually(t, pgbench+"-i -I dtGp argon >/dev/null 2>&1 && echo filled", "filled") // PostgreSQL generates the data server-side

@@ -53,7 +53,8 @@ func connectVolume(c *harness.Cluster, s *devcluster.Server, volume string) *vol
 }
 
 // ledgerWriters is a group of goroutines that write single sectors and runs of sectors at random,
-// sector-aligned offsets in a ledger's range of the volume.
+// sector-aligned offsets. A soak.Ledger records the writes, so that the volume's content can be
+// verified later.
 type ledgerWriters struct {
 	t     *testing.T
 	done  chan struct{}
@@ -226,7 +227,7 @@ func TestRebootResyncsIncrementally(t *testing.T) {
 		c.Healthy(home, "data")
 		after, err := away.Received(t.Context())
 		must(t, err)
-		// Allow for the ledger's 8 MiB plus catalog traffic.
+		// The limit allows for the 8 MiB range that the writers modify, plus catalog traffic.
 		if got := after - before; got > filled/4 {
 			t.Errorf("power cut %v: server received %d MiB after returning, but only %d MiB were written meanwhile", cut, got>>20, ledger>>20)
 		}
@@ -369,8 +370,8 @@ func TestDamagedLayer(t *testing.T) {
 		found  string // the expected event
 	}{
 		"data": {"layer-00000000.data", 24 << 20, 64 << 10, "replica-repaired"},
-		// The lowest layer holds everything that higher layers do not, so no data depends on its
-		// table.
+		// Reads fall through to the lowest layer whenever no higher layer has the block, so no data
+		// depends on the lowest layer's table.
 		"table of the lowest layer":  {"layer-00000000.table", 0, 8192, ""},
 		"table of the highest layer": {"layer-00000001.table", 0, 8192, "resync-started"},
 	} {

@@ -25,7 +25,7 @@ func TestFirewall(t *testing.T) {
 	awaitCount(c, w, 3)
 
 	web := c.Console(s, "web")
-	web.Expect("built-in shell") // earlier input would be lost
+	web.Expect("built-in shell") // wait for the shell, because input sent earlier would be lost
 	web.Expect("web has address 10.77.0.")
 	web.Send(`db=$(nslookup db | sed -n '/^Name/,$s/^Address: //p')` + "\n")
 	web.Send(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 5 $db 80 | grep -q boot; }` + "\n")

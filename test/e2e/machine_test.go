@@ -101,8 +101,8 @@ func TestLostReplicaIsRebuilt(t *testing.T) {
 		return false
 	})
 	awaitCount(c, w, 5)
-	// Restart the first server to keep quorum, and then kill home. The machine must fail over to
-	// the new replica.
+	// Restart the lost server so that quorum survives, and then kill the machine's server. The
+	// machine must fail over to the new replica.
 	must(t, lost.Start(t.Context()))
 	c.Healthy(home, machine)
 	must(t, home.Kill(t.Context()))

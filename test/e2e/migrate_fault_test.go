@@ -29,8 +29,8 @@ type testMigration struct {
 	id    string
 }
 
-// migrationSteps lists the steps of a migration with predicates on the records. A step also counts
-// as reached once it has passed.
+// migrationSteps lists the steps of a migration, each with a predicate that recognizes the step in
+// the records. A step also counts as reached once it has passed.
 var migrationSteps = []struct {
 	name string
 	at   func(m *argonv1.Machine, v *argonv1.Volume) bool
@@ -53,7 +53,8 @@ var migrationFaults = []struct {
 	repair func(t *testing.T, j *testMigration)
 	// root is true if the fault requires network namespaces.
 	root bool
-	// there is true if the fault affects only the target server's side.
+	// targetOnly is true if the fault affects only the target server, so the guest must not
+	// restart.
 	there bool
 }{
 	{name: "the source's daemon is killed", step: 1, do: func(t *testing.T, j *testMigration) { must(t, j.from.Kill(t.Context(), devcluster.Daemon)) }},

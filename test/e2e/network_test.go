@@ -27,7 +27,7 @@ func TestNetwork(t *testing.T) {
 		t.Fatalf("both machines are on %s", on)
 	}
 	con := c.Console(s, "db")
-	con.Expect("built-in shell") // earlier input would be lost
+	con.Expect("built-in shell") // wait for the shell, because input sent earlier would be lost
 	con.Expect("db has address 10.77.0.")
 	con.Send(`at() { nslookup $1 | sed -n '/^Name/,$s/^Address: //p'; }` + "\n") // the guest's other tools cannot resolve names
 	con.Send(`ask() { printf 'GET / HTTP/1.0\r\n\r\n' | nc $(at $1) 80; }` + "\n")

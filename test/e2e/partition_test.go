@@ -40,14 +40,14 @@ func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 }
 
 // awaitExclusiveFailover waits until a guest runs on a server other than home, and checks that the
-// guest on home has exited by then. All servers share one kernel, so observations of their
-// processes can be ordered.
+// guest on home has exited by then. All test servers share one kernel, so the test can tell whether
+// two guest processes existed at the same time.
 func awaitExclusiveFailover(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
-		// Check the other servers first: a guest that is found on home afterwards ran at the same
-		// time.
+		// Check the other servers first. If a guest is still found on home afterwards, the two
+		// guests ran at the same time.
 		elsewhere := countGuests(c, home)
 		here := len(guestPIDs(t, home))
 		switch {
@@ -61,8 +61,9 @@ func awaitExclusiveFailover(t *testing.T, c *harness.Cluster, home *devcluster.S
 	t.Fatal("machine did not start on another server")
 }
 
-// checkBootOrder uses the guest's own clock to check that no boot reported a count after a later
-// boot did.
+// checkBootOrder checks that the guest's boots did not overlap: once a later boot has reported a
+// count, no earlier boot may report one. It also compares the timestamps from the guest's own
+// clock.
 func checkBootOrder(t *testing.T, w *harness.Watcher) {
 	t.Helper()
 	last := make(map[string]time.Time)
@@ -158,7 +159,8 @@ func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 func leaderIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	leader := leaderOf(c, home)
 	for leader == home {
-		// Move both the machine and the leadership, and retry until they land on different servers.
+		// Kill the server so that both the machine and the leadership move. Repeat until they are
+		// on different servers.
 		must(t, home.Kill(t.Context()))
 		next := c.ByName(c.Running(c.Other(home.Name), machine, home.Name))
 		must(t, home.Start(t.Context()))

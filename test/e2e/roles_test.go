@@ -38,7 +38,7 @@ func TestNonVotingServer(t *testing.T) {
 	if home != worker {
 		c.Migrate(s, machine, worker)
 	}
-	early := refusals() // from work started while it still had the vote role
+	early := refusals() // ignore denials of work that the server started while it still had the vote role
 	w := c.Watch(port, c.Servers()...)
 	awaitCount(c, w, 3)
 	if out := c.Argon(worker, "machine", "ls"); !strings.Contains(out, machine) {

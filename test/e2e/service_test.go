@@ -63,8 +63,8 @@ func (s *service) stop(cmd *exec.Cmd) {
 	must(s.t, cmd.Wait())
 }
 
-// expectNotification waits for a notification that contains all of parts. If not is set, it must
-// not appear in any notification up to that point.
+// expectNotification waits for a notification that contains all of parts. If the first argument is
+// not empty, that text must not appear in any notification up to that point.
 func (s *service) expectNotification(not string, parts ...string) {
 	s.t.Helper()
 	must(s.t, s.socket.SetReadDeadline(time.Now().Add(harness.Timeout)))

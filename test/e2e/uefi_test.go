@@ -31,7 +31,7 @@ func TestUEFI(t *testing.T) {
 	booted := func() {
 		t.Helper()
 		awaitCount(c, w, 5)
-		says("mount -t efivarfs e "+variables+"; od -An -tu1 "+variables+"/SecureBoot-*", " 6 0 0 0 1") // attributes, then 1 for enabled
+		says("mount -t efivarfs e "+variables+"; od -An -tu1 "+variables+"/SecureBoot-*", " 6 0 0 0 1") // four attribute bytes, then 1 for "Secure Boot enabled"
 	}
 	const recall = "tpm2 nvread -C o -s 1 1; efibootmgr | grep -o :kept. | sort"
 	remember := func(n string) {
@@ -57,7 +57,7 @@ func TestUEFI(t *testing.T) {
 	booted()
 	says(recall, "2:kept1 :kept2")
 
-	w.Stop() // the checkpoint also rewinds the counter
+	w.Stop() // stop watching, because resuming from the checkpoint also rewinds the counter
 	must(t, c.S(2).Start(t.Context()))
 	c.Alive(s, c.S(2))
 	c.Argon(s, "machine", "stop", machine, "--force")

@@ -10,8 +10,9 @@ import (
 )
 
 // Make runs the commands that build a file or directory, in order, while holding a lock on that
-// output. Tests run in parallel, within and across processes, and share the build/ directory. On a
-// fresh checkout, several of them find the same output missing.
+// output. The lock is needed because tests run in parallel, within and across processes, and share
+// the build/ directory. On a fresh checkout, several of them would otherwise build the same output
+// at once.
 func Make(output string, commands ...*exec.Cmd) error {
 	if err := os.MkdirAll(filepath.Dir(output), 0o755); err != nil {
 		return err

@@ -95,7 +95,8 @@ func buildGuest(t testing.TB, script, image string, args ...string) {
 	}
 }
 
-// watchInterval is shorter than one count of the guest. Each request costs an emulated guest a fork.
+// watchInterval is how often a Watcher polls the guest. It is just below the time between two
+// counts. Polling faster would be costly, because the emulated guest forks for each request.
 const watchInterval = 50 * time.Millisecond
 
 // Watcher continuously polls a counting guest through its published port on several servers and

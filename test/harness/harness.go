@@ -154,8 +154,8 @@ func (c *Cluster) down() {
 	}
 }
 
-// checkNoMissedWork fails the test if a full check of the catalog found work that the leader should
-// already have planned.
+// checkNoMissedWork fails the test if a server's log shows that the leader's periodic full scan of
+// the catalog found work that the leader should already have planned.
 func (c *Cluster) checkNoMissedWork() {
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
@@ -331,7 +331,7 @@ func (c *Cluster) Healthy(s *devcluster.Server, volume string) {
 }
 
 // Alive waits until s reports that server holds its lease. A server that has just started can
-// respond to requests, and have in-sync replicas, before that.
+// respond to requests, and have in-sync replicas, before it has its lease.
 func (c *Cluster) Alive(s, server *devcluster.Server) {
 	c.T.Helper()
 	c.Eventually(server.Name+" has its lease", func() bool {

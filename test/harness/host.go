@@ -34,8 +34,8 @@ func OnDebian(t testing.TB, script string, programs ...string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), hostTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(
-		// The guest's clock counts instructions and skips sleeps, so a busy host does not slow it
-		// down.
+		// With -icount, the guest's clock counts instructions and skips sleeps, so the guest's
+		// timing does not depend on the host's load.
 		ctx, "qemu-system-x86_64", "-accel", "tcg,thread=single", "-icount", "shift=0,sleep=off", "-cpu", "max,la57=off", "-m", "2048",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-kernel", images[0], "-initrd", initial,
 		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check",

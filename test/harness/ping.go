@@ -64,7 +64,7 @@ func (p *Pinger) listen() {
 	for {
 		n, _, err := p.conn.ReadFromIP(b)
 		if err != nil {
-			if p.conn.SetDeadline(time.Time{}) != nil { // The connection is closed. Other errors mean that the address is unreachable.
+			if p.conn.SetDeadline(time.Time{}) != nil { // SetDeadline fails only if the connection is closed. Otherwise the read failed because the address is unreachable.
 				return
 			}
 			continue

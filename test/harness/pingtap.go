@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// PingTap records when a Pinger's echo requests reach one server's link to the servers' second
-// network. It measures how long the network takes to follow a machine, excluding the time that the
-// guest needs to reply.
+// PingTap records when a Pinger's echo requests reach one server's link to the external LAN. It
+// measures how long the network takes to redirect traffic to a migrated machine, excluding the time
+// that the guest needs to reply.
 type PingTap struct {
 	mu    sync.Mutex
 	times []time.Time

@@ -16,7 +16,7 @@ import (
 
 const (
 	sharedServers = 3
-	// maxIdle bounds the idle clusters, which use CPU too.
+	// maxIdle is the maximum number of idle clusters in a Pool. Even idle clusters use CPU.
 	maxIdle = 2
 	// resetTimeout bounds a reset. A cluster that exceeds it is replaced.
 	resetTimeout = time.Minute

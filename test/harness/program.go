@@ -45,7 +45,7 @@ func static(t testing.TB, name, pkg string, how ...string) string {
 	built.Lock()
 	defer built.Unlock()
 	if built.paths[path] {
-		return path // Other tests may already be using the file.
+		return path // Do not rebuild, because other tests may already be using the file.
 	}
 	cmd := exec.Command("go", append(how, "-trimpath", "-o", path, pkg)...) // The flags match Build.
 	cmd.Dir, cmd.Env = Root(t), append(cmd.Environ(), "CGO_ENABLED=0")

@@ -2,7 +2,7 @@
 // long as it runs.
 //
 // It is the smallest app that shows whether two instances ran at the same time and what happened to
-// their data. It must not do anything that a real app would not.
+// their data. It must not do anything that a real app would not do.
 package main
 
 import (
@@ -105,7 +105,7 @@ func callServices(method, path, body string) error {
 	return nil
 }
 
-// counted is the latest report of count, in the format of the counter guest
+// counted is the latest report from the count function, in the same format as the counter guest's
 // (internal/cli/devcluster/counter).
 var counted atomic.Pointer[[]byte]
 

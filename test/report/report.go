@@ -13,7 +13,7 @@ import (
 
 const (
 	modulePrefix = "github.com/argon-cluster/argon/"
-	// slowSeconds is the duration from which a passing test gets a line of its own.
+	// slowSeconds is the minimum duration of a passing test that is reported on a line of its own.
 	slowSeconds = 10
 	// excerptLines is how much of a failed test's output the summary repeats.
 	excerptLines = 6
@@ -91,8 +91,8 @@ func (r *report) add(e event) {
 }
 
 func (r *report) pass(id testID, seconds float64) {
-	// The testing package does not fail an example that races. It fails only the package, whose
-	// output lacks the race report.
+	// The testing package does not fail an example that has a data race. It fails only the package,
+	// and the package's output lacks the race report, so fail the example here.
 	if slices.Contains(r.output[id], raceHeader) {
 		r.fail(id)
 		return

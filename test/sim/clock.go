@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// clock is the time source for a world's records and plans. It can run faster than real time, and
-// never jumps. It is safe for concurrent use.
+// clock is the time source for the simulated cluster's records and the controller's plans. It can
+// run faster than real time, and never jumps. It is safe for concurrent use.
 type clock struct {
 	mu sync.Mutex
-	// ahead is the clock's offset from real time at since. From then on, it gains the given number
-	// of seconds per second.
+	// ahead is the clock's offset from real time at the instant since. From then on, the offset
+	// grows by gains seconds per real second.
 	ahead time.Duration
 	since time.Time
 	gains int
@@ -39,5 +39,5 @@ func (w *World) Compress(factor int) {
 	c.ahead, c.since, c.gains = c.offsetLocked(now), now, factor-1
 }
 
-// Now returns the simulated time that the world's records use.
+// Now returns the simulated time that is used in the cluster's records.
 func (w *World) Now() time.Time { return w.clock.now() }

@@ -22,8 +22,9 @@ func (w *World) pollInterval() time.Duration {
 	return catalog.ScaleTimeout(time.Second, w.opts.Servers)
 }
 
-// serve streams the catalog from a voter or a relay to a server until either stops. Relays serve
-// from a voter's view, because their views would be identical and a dozen would not fit in memory.
+// serve streams the catalog from a voter or a relay to a server until either side stops. A
+// simulated relay serves from a voter's view instead of its own, because the views would be
+// identical and a dozen of them would not fit in memory.
 func (w *World) serve(ctx context.Context, sourceID, serverID string, requests catalog.Requests, answers catalog.Responses) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -45,7 +46,7 @@ func (w *World) viewOf(sourceID string) *catalog.View {
 	}
 	w.mu.RLock()
 	defer w.mu.RUnlock()
-	return w.voters[len(w.voters)-1].view // The first voter is the leader and is killed in some runs, which must not affect the relays.
+	return w.voters[len(w.voters)-1].view // Use the last voter, because the first is the leader and is killed in some runs, which must not affect the relays.
 }
 
 // streamEnd is one end of a FollowCatalog stream.
@@ -85,7 +86,7 @@ func (s *server) call(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	s.loops.Go(func() {
 		defer cancel()
 		far := streamEnd[answer, request]{ctx, answers, requests}
-		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far) // The view sees the stream end.
+		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far) // The error can be ignored, because the view notices that the stream has ended.
 	})
 	return streamEnd[request, answer]{ctx, requests, answers}
 }

@@ -23,13 +23,13 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// host is a server that runs the real agent, view and gate over simulated guests and disks. Those
-// outlive a run of the agent.
+// host is a simulated server that runs the real agent, catalog view and lease gate, with simulated
+// guests and disks. The guests and disks survive a restart of the agent.
 type host struct {
 	*server
 	guests   fake.Hypervisor
 	replicas replicas
-	view     *catalog.View // view belongs to the latest run.
+	view     *catalog.View // view is the catalog view of the agent's latest run.
 
 	mu   sync.Mutex
 	held map[string]*attachment // held is keyed by volume ID.
@@ -80,8 +80,8 @@ func (h *host) anyAttachedVolume() string {
 	return ""
 }
 
-// watchedHypervisor reports guest starts to the world. Like the supervisor, it starts nothing
-// without a lease.
+// watchedHypervisor reports guest starts to the World's invariant checks. Like the supervisor, it
+// starts no guest while the server has no lease.
 type watchedHypervisor struct {
 	*fake.Hypervisor
 	on *server

@@ -39,9 +39,10 @@ const (
 
 // Load is the resource usage of a running cluster.
 type Load struct {
-	// These fields are in CPU cores. Voters covers etcd and the leader, including catalog
-	// distribution if there are no Relays. Servers covers the simulated servers and their clients.
-	// Rest covers Go's scheduler and garbage collector for all parts.
+	// These fields are CPU usage in cores. Voters covers etcd and the leader, including catalog
+	// distribution if the cluster has no relays. Relays covers the relays, and Servers covers the
+	// simulated servers and their clients. Rest covers Go's scheduler and garbage collector for all
+	// parts.
 	Voters, Relays, Servers, Rest float64
 	// Process is the total according to the kernel.
 	Process float64
@@ -90,7 +91,8 @@ func (w *World) Measure(ctx context.Context, d time.Duration) (Load, error) {
 	return l, nil
 }
 
-// MeasureLeases is like Measure while the servers only renew their leases and write nothing else.
+// MeasureLeases is like Measure, but during the measurement the servers only renew their leases and
+// make no other periodic writes.
 func (w *World) MeasureLeases(ctx context.Context, d time.Duration) (Load, error) {
 	w.quiet.Store(true)
 	defer w.quiet.Store(false)

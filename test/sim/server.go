@@ -30,8 +30,8 @@ type server struct {
 	typed *confined.Client // nil unless the server is confined
 	actor actor
 
-	// life is the context of the current run, and stop cancels it. up is set while other servers
-	// can reach it.
+	// life is the context of the server's current run, and stop cancels it. up is set while other
+	// servers can reach this server.
 	stop  context.CancelFunc
 	life  atomic.Pointer[context.Context]
 	up    atomic.Bool
@@ -84,7 +84,7 @@ func (s *server) start() {
 	s.loops.Go(func() { s.every(ctx, max(5*time.Second, record.ReportPause(s.w.opts.Servers)), s.reportLoad) })
 }
 
-// every calls write periodically, unless the world is in quiet mode.
+// every calls write periodically, except while MeasureLeases has suspended periodic writes.
 func (s *server) every(ctx context.Context, interval time.Duration, write func(context.Context) error) {
 	for pause := rand.N(interval); backoff.Sleep(ctx, pause) == nil; pause = interval {
 		if s.w.quiet.Load() {

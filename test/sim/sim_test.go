@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 func TestFaults(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // The timeout only detects a hang.
 	defer cancel()
-	const servers, lease = 10, 8 * time.Second // This is the most that two busy cores support under the race detector.
+	const servers, lease = 10, 8 * time.Second // This is the largest cluster that two busy cores can run under the race detector.
 	w := start(ctx, t, Options{Servers: servers, Agents: 3, Settings: &argonv1.Settings{Lease: durationpb.New(lease)}})
 	until := func(what string, good func(Tally) bool) {
 		t.Helper()
@@ -72,8 +72,8 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// TestLeaderIsLost checks that losing the leader, which is also the etcd leader, stops no guest,
-// even with more servers than the other voters forward renewals for.
+// TestLeaderIsLost checks that no guest stops when the cluster loses its leader, which is also the
+// etcd leader. The cluster has more servers than the other voters forward lease renewals for.
 func TestLeaderIsLost(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // The timeout only detects a hang.
 	defer cancel()
@@ -112,7 +112,7 @@ func TestConfinedFailover(t *testing.T) {
 	}
 }
 
-// start creates a world, by default with three voters.
+// start creates a simulated cluster, by default with three voters.
 func start(ctx context.Context, t *testing.T, o Options) *World {
 	t.Helper()
 	o.Dir, o.Network, o.Voters = t.TempDir(), fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), cmp.Or(o.Voters, 3)

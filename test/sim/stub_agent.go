@@ -17,8 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// stubAgent replaces the agent on most servers of a large world, because two cores cannot run 5,000
-// agents that each track all servers. It writes the same workload records as an agent.
+// stubAgent replaces the agent on most servers of a large simulated cluster, because two cores
+// cannot run 5,000 agents that each track all servers. It writes the same workload records as an
+// agent.
 type stubAgent struct {
 	*server
 	unanswered atomic.Int32 // unanswered counts consecutive jobs for which the catalog was unavailable.
@@ -28,7 +29,8 @@ type stubAgent struct {
 	volumes  map[string]*argonv1.Volume
 	// guests maps the running guests to their epochs.
 	guests map[string]uint64
-	// busy holds the IDs of running jobs, and whether each became due again in the meantime.
+	// busy has an entry for each running job. The value is true if the job became due again while
+	// it was running.
 	busy map[string]bool
 }
 
@@ -125,7 +127,8 @@ func (s *stubAgent) pause(ctx context.Context, j job, err error) {
 // only a few guests at a time.
 const maxConcurrentJobs = 4
 
-// retryAfter is the delay after a rejected write, during which the newer record arrives.
+// retryAfter is the delay before a rejected catalog write is retried. It gives the watch time to
+// deliver the newer record.
 const retryAfter = 100 * time.Millisecond
 
 type job struct {
@@ -182,7 +185,7 @@ func (s *stubAgent) run(ctx context.Context, m *argonv1.Machine) (err error) {
 			}
 		}
 	}
-	if had, here := s.epochOf(id); !here || had != epoch { // Otherwise the guest is running, and only its status report failed earlier.
+	if had, here := s.epochOf(id); !here || had != epoch { // Start the guest unless it already runs in this epoch and only its status report has to be retried.
 		s.w.guests.begin(s.server, id)
 	}
 	s.mu.Lock()

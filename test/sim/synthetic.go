@@ -12,7 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// The average numbers of machines and volumes per server in a synthetic cluster.
+// MachinesEach and VolumesEach are the average numbers of machines and volumes per server in a
+// synthetic cluster.
 const (
 	MachinesEach = 20
 	VolumesEach  = 40
@@ -30,7 +31,8 @@ func Servers(from, n int) (ids []string) {
 	return ids
 }
 
-// RackOf returns the number of servers per rack. Each rack is a zone.
+// RackOf returns the number of servers per rack in a cluster of the given size. Each rack is a
+// zone.
 func RackOf(servers int) int { return max(1, min(40, servers/5)) }
 
 // SyntheticState returns an idle cluster with the given number of servers and no pending work.
@@ -84,7 +86,8 @@ func syntheticServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 }
 
 // syntheticVolume returns the record of volume v. The volumes of one server have their second
-// replicas on different servers, so that a lost server's data is copied from many.
+// replicas on different servers, so that the rebuild after a server failure reads from many
+// servers.
 func syntheticVolume(meta *argonv1.Meta, v, servers int) *argonv1.Volume {
 	r := &argonv1.Volume{
 		Meta: meta, SizeBytes: 10 << 30, DesiredReplicas: 2, NextReplicaId: 3, Epoch: 1, Generation: 2, Clean: true,

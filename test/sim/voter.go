@@ -33,7 +33,7 @@ type voter struct {
 
 	loops  sync.WaitGroup
 	cancel context.CancelFunc
-	// stopMembership stops the loop that keeps its etcd running.
+	// stopMembership stops the membership loop, which keeps the voter's etcd member running.
 	stopMembership func()
 }
 
@@ -100,8 +100,8 @@ func (v *voter) run(w *World, address string) error {
 	return nil
 }
 
-// lead runs the leader's loops. The set of voters is final before any simulated server exists,
-// because none of those can vote.
+// lead runs the leader's loops. The loop that manages the voters stops before any simulated server
+// is added, because simulated servers cannot run etcd.
 func (w *World) lead(ctx context.Context, v *voter) error {
 	forming, formed := context.WithCancel(ctx)
 	defer formed()

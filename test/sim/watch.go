@@ -18,7 +18,8 @@ type Tally struct {
 	Unplaced, Down, Degraded int
 }
 
-// Placed, Up and Healthy report successive stages of recovery from a failure.
+// Placed reports whether every machine is assigned to a reachable server. Placed, Up and Healthy
+// are successive stages of recovery from a failure.
 func (t Tally) Placed() bool  { return t.Unplaced == 0 }
 func (t Tally) Up() bool      { return t.Placed() && t.Down == 0 }
 func (t Tally) Healthy() bool { return t.Up() && t.Degraded == 0 }
@@ -35,8 +36,8 @@ type watch struct {
 	tally   Tally
 	at      time.Time
 	changed chan struct{}
-	// faults counts the times that servers have failed or returned. tallied is the value of faults
-	// that the tally reflects.
+	// faults counts the times that servers have failed or recovered. tallied is the value that
+	// faults had when the tally was computed, so the tally is stale if the two differ.
 	faults, tallied int
 	dirtyServers    []string // dirtyServers lists the servers that have failed or returned since the last update.
 	// peak is the highest number of writes per second since Peak was last called.
@@ -103,7 +104,8 @@ func (t *watch) run() {
 	}
 }
 
-// update recomputes the tally, and marks it as reflecting the given number of faults.
+// update recomputes the tally from the catalog changes and for the servers in dirtyIDs. It records
+// faultCount as the number of faults that the tally reflects.
 func (t *watch) update(st *catalog.State, changes catalog.Changes, upsets int, upset []string) {
 	for _, id := range upset {
 		for m := range st.MachinesOn(id) {
@@ -163,7 +165,8 @@ func mark(set map[string]struct{}, id string, in bool) {
 	}
 }
 
-// Until waits until good accepts the tally, and returns the time of that tally.
+// Until waits until good returns true for the current tally, and returns the time at which that
+// tally was computed.
 func (w *World) Until(ctx context.Context, what string, good func(Tally) bool) (time.Time, error) {
 	t := w.watch
 	for {

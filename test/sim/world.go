@@ -37,10 +37,12 @@ type Options struct {
 	// agents.
 	Agents int
 	// Confined removes the vote role from all simulated servers except the relays, which need it.
-	// Each confined server has its own certificate and connections, and uses the typed calls.
+	// Each confined server has its own certificate and connections, and accesses the catalog
+	// through typed RPCs instead of etcd.
 	Confined bool
-	// Unshared gives the other simulated servers their own certificates and connections too, for a
-	// comparison with Confined. Both options need two file descriptors per server and voter.
+	// Unshared gives servers that are not confined their own certificates and connections too, so
+	// that results can be compared with Confined. Confined and Unshared each need two file
+	// descriptors for every pair of a server and a voter.
 	Unshared bool
 	// Settings are the cluster's settings. Scrubbing is always disabled.
 	Settings *argonv1.Settings
@@ -74,7 +76,8 @@ type World struct {
 	end     context.CancelFunc
 
 	clients []*clientv3.Client
-	// shared is the client that the next server shares, and sharers counts the servers that share any.
+	// shared is the etcd client to give to the next server. sharers counts all servers that use a
+	// shared client.
 	shared  *clientv3.Client
 	sharers int
 	// quiet suspends the servers' periodic writes.
@@ -143,7 +146,7 @@ func (w *World) begin(ctx context.Context) error {
 	step("relays")
 	w.quiet.Store(true)
 	defer w.quiet.Store(false)
-	for _, s := range w.servers { // Servers that start slightly later must not be treated as lost.
+	for _, s := range w.servers { // Mark all servers as up first, so that those in later batches are not treated as lost.
 		s.up.Store(true)
 	}
 	for ids := range slices.Chunk(slices.Sorted(maps.Keys(w.servers)), startBatchSize) {
@@ -235,7 +238,7 @@ func (w *World) add(id string, st *catalog.State, realAgent bool) (*server, erro
 	return s, nil
 }
 
-// endpoints returns the voters' etcd endpoints, which real servers track themselves.
+// endpoints returns the voters' etcd endpoints. A real server would track them itself.
 func (w *World) endpoints() (urls []string) {
 	for _, v := range w.voters {
 		address, ports := v.member.Address()
@@ -256,7 +259,7 @@ func (w *World) allLive(ctx context.Context, ids []string) error {
 	return nil
 }
 
-// endServers stops all simulated servers.
+// stopServers stops all simulated servers.
 func (w *World) endServers() {
 	w.end()
 	if w.watch != nil {
@@ -271,7 +274,7 @@ func (w *World) endServers() {
 	w.servers, w.clients, w.shared, w.guests.at = nil, nil, nil, nil
 }
 
-// Close stops the world.
+// Close stops all simulated servers and voters.
 func (w *World) Close() {
 	w.endServers()
 	for _, v := range w.voters {
@@ -292,15 +295,15 @@ func (w *World) anyVoter() *voter {
 	return w.voters[rand.IntN(len(w.voters))]
 }
 
-// firstVoter returns the same voter for as long as that voter runs.
+// firstVoter returns the first running voter. Unlike anyVoter, it returns the same voter until that
+// voter stops.
 func (w *World) firstVoter() *voter {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
 	return w.voters[0]
 }
 
-// voter returns the running voter with the given ID, or nil. server does the same for a simulated
-// server.
+// voter returns the running voter with the given ID, or nil if there is none.
 func (w *World) voter(id string) *voter {
 	w.mu.RLock()
 	defer w.mu.RUnlock()

@@ -46,7 +46,7 @@ func newQueueWorkload(k *kvWorkload) *queueWorkload {
 	return p
 }
 
-// connect returns a client that reaches the bus through an instance on any server.
+// connect returns a client that reaches the bus through an app instance on a random server.
 func (p *queueWorkload) connect(seed uint64) jetstream.JetStream {
 	w := p.k.w
 	c, err := nats.Connect("nats://argon", nats.SetCustomDialer(&anyInstanceDialer{k: p.k, rng: rand.New(rand.NewPCG(w.seed, seed))}),

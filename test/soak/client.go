@@ -12,9 +12,9 @@ import (
 // an error that it must never return.
 var ErrViolation = errors.New("volume violated its guarantees")
 
-// Work sends the ledger's requests to the volume one at a time until enough is closed. It calls
-// answered after each request. An error other than ErrViolation means that the connection has
-// ended.
+// Work sends the ledger's requests to the volume one at a time until the channel enough is closed.
+// It calls the answered callback after each request. An error other than ErrViolation means that
+// the connection has ended.
 func (l *Ledger) Work(client *nbdclient.Client, enough <-chan struct{}, answered func()) error {
 	for {
 		select {

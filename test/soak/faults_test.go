@@ -150,9 +150,9 @@ func (w *world) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Serv
 	return err
 }
 
-// cutPower cuts the power of servers. Acknowledged but unflushed writes must survive if an in-sync
-// replica on a server without faults has them. If that is not certain, only flushed writes must
-// survive.
+// cutPower cuts the power of the given servers. Acknowledged but unflushed writes must survive if
+// an in-sync replica on a fault-free server has them. If such a replica is not known to exist,
+// cutPower tells the jobs, through w.cuts, that only flushed writes must survive.
 func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	sure := len(on) == 1 && !w.othersFaulty(on[0])
 	for _, j := range w.jobs {
@@ -164,7 +164,7 @@ func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	w.logf("only flushed writes must survive this: %v", !sure)
 	err := w.PowerCut(ctx, on...)
 	if !sure {
-		w.cuts.Add(1) // for clients that connected in between
+		w.cuts.Add(1) // count the cut again for clients that connected since the first increment
 	}
 	return err
 }

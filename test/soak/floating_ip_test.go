@@ -9,7 +9,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// finalMigrations is the number of migrations with an open connection after the faults have ended.
+// finalMigrations is how many times the machine is migrated after the faults have ended, while a
+// client connection stays open.
 const finalMigrations = 3
 
 // siteIP is the machine's floating IP.
@@ -37,8 +38,8 @@ func newFloatingIPWorkload(w *world, o *operator) *floatingIPWorkload {
 // run migrates the machine until ctx is done. Migrations may fail during faults.
 func (v *floatingIPWorkload) run(ctx context.Context) {
 	for sleep(ctx, 8*time.Second) {
-		// Wait for a migration in progress, or the machine could move while checkConnectionSurvives
-		// looks up its server.
+		// Let a migration in progress finish even if ctx is canceled. Otherwise the machine could
+		// move while checkConnectionSurvives looks up its server.
 		if _, err := v.o.argon(context.WithoutCancel(ctx), "machine", "migrate", "web"); err != nil {
 			v.w.logf("migration of web failed: %v", firstLines(err.Error(), 1))
 			continue

@@ -42,7 +42,7 @@ type job struct {
 	size   int64 // size that the operator has requested
 	cuts   uint64
 
-	// using is held while the volume is in use. A send on stopSession asks the current session to
+	// using is locked while the volume is in use. A send on stopSession asks the current session to
 	// end.
 	using       sync.Mutex
 	stopSession chan struct{}
@@ -132,8 +132,8 @@ func (j *job) server() *devcluster.Server {
 	return s
 }
 
-// session uses the volume on a server for a while. The used result reports whether it could start
-// I/O.
+// session attaches the volume on server s and runs I/O against it for a while. The used result
+// reports whether the I/O could start.
 func (j *job) session(ctx context.Context, s *devcluster.Server) (used bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// keyLifetime is how long each key is used. It is short because the linearizability check slows
-	// down with the number of unanswered requests.
+	// keyLifetime is how long the test uses a key before it moves on to the next. It is short
+	// because the linearizability check slows down with the number of unanswered requests.
 	keyLifetime = 8 * time.Second
 	// requestTimeout bounds a request through an app instance.
 	requestTimeout = 3 * time.Second
@@ -83,8 +83,8 @@ func (k *kvWorkload) run(ctx context.Context) {
 	}
 }
 
-// createKey creates a key. It returns nil if the outcome is unknown, and the caller moves on to the
-// next key.
+// createKey creates a key. If the outcome is unknown, it returns nil so that the caller moves on to
+// the next key.
 func (k *kvWorkload) createKey(ctx context.Context, name string) *usedKey {
 	for _, s := range k.w.Servers() {
 		at := k.socket(s, services.SocketName)

@@ -20,16 +20,16 @@ const CellSize = 512
 // maxCells is the maximum length of a request, in cells.
 const maxCells = 128
 
-// Ledger generates writes of numbered records to the cells of a volume and tracks the outcome of
-// each. From that it derives what a cell may hold:
+// Ledger is a model of a volume's expected contents. It generates writes of numbered records to the
+// volume's cells (sectors) and tracks the outcome of each write. A cell may hold:
 //
 //   - the newest record that was acknowledged or read;
-//   - any record that was issued after it and whose outcome is unknown;
-//   - after a power cut on all replicas (see NotePowerCut), the record that the newest flush covers
-//     or any later one.
+//   - any later record whose write has an unknown outcome;
+//   - after a power cut on all replicas (see NotePowerCut), the newest flushed record or any later
+//     one.
 //
-// A read settles the outcome: a write that was found not to have happened must never appear later.
-// A Ledger is safe for concurrent use.
+// A read resolves unknown outcomes: a write that was found not to have happened must never appear
+// later. A Ledger is safe for concurrent use.
 type Ledger struct {
 	tag uint64 // distinguishes this volume's records from those of other volumes
 	off int64  // byte offset of the first cell
@@ -50,7 +50,7 @@ type Stats struct{ Writes, Reads, Flushes, Unknown, Cells uint64 }
 type cell struct {
 	busy    bool
 	flushed *mark   // newest record covered by a flush
-	later   []*mark // records issued since, oldest first
+	later   []*mark // records issued after flushed, oldest first
 }
 
 // mark is a record in a cell's history. A trim is a record of zeros.
@@ -200,7 +200,7 @@ func (l *Ledger) End(o *Op, ok bool) error {
 	return nil
 }
 
-// markDurable records that all writes up to the given acknowledgement are durable.
+// markDurable records that all writes with an acknowledgement number up to covers are durable.
 func (l *Ledger) markDurable(covers uint64) {
 	for i := range l.cells {
 		l.cells[i].markDurable(covers)
@@ -216,8 +216,8 @@ func (c *cell) markDurable(covers uint64) {
 	}
 }
 
-// NotePowerCut records that all replicas may have lost power since the writes acknowledged so far.
-// Only flushed writes are then guaranteed to be present.
+// NotePowerCut records that all replicas may have lost power. Of the writes acknowledged so far,
+// only the flushed ones are then guaranteed to be present.
 func (l *Ledger) NotePowerCut() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

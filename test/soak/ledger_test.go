@@ -238,8 +238,8 @@ func TestSnapshotModelAllowsConcurrentWrites(t *testing.T) {
 	}
 }
 
-// TestSnapshotModelKeepsWriteOrder checks that a snapshot that contains a write must also contain
-// every write that was acknowledged before that one was issued.
+// TestSnapshotModelKeepsWriteOrder checks that a snapshot that contains write B must also contain
+// every write that was acknowledged before B was issued.
 func TestSnapshotModelKeepsWriteOrder(t *testing.T) {
 	l := NewLedger(1, 0, 2, 1)
 	disk := func(marks ...*mark) []byte {

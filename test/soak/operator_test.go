@@ -94,7 +94,7 @@ func (o *operator) any(j *job) string {
 	return names[o.rng.IntN(len(names))]
 }
 
-// argon runs a command, on a server without an active fault if there is one.
+// argon runs an argon command. It prefers a server that has no active fault.
 func (o *operator) argon(ctx context.Context, args ...string) (string, error) {
 	all := o.w.Servers()
 	s := all[o.rng.IntN(len(all))]
@@ -122,7 +122,7 @@ func (o *operator) snapshot(ctx context.Context, j *job) error {
 		return err
 	}
 	if o.w.cuts.Load() != cuts {
-		p = nil // the snapshot's contents are unpredictable
+		p = nil // A power cut during the snapshot makes its contents unpredictable.
 	}
 	o.snapshots[j][name] = p
 	return nil

@@ -12,8 +12,8 @@ import (
 )
 
 // singletonWorkload is a singleton app that increments a counter on its volume. Despite any faults,
-// a count that it reported after syncing must be present at its next start, and two instances must
-// never run at once.
+// every count that the app has synced and reported must still be on the volume at the app's next
+// start, and two instances must never run at once.
 type singletonWorkload struct {
 	w  *world
 	id string

@@ -27,7 +27,7 @@ func (l *Ledger) BeginSnapshot() *SnapshotModel {
 	return p
 }
 
-// Close excludes all writes issued from now on from the snapshot.
+// Close marks the snapshot as taken. Writes that are issued later must not appear in it.
 func (p *SnapshotModel) Close() {
 	l := p.ledger
 	l.mu.Lock()
@@ -40,8 +40,8 @@ func (p *SnapshotModel) Close() {
 	}
 }
 
-// Restore records that the volume may have been rolled back to the snapshot. If sure is true, it
-// definitely was.
+// Restore updates the ledger after an attempt to roll the volume back to the snapshot. sure is true
+// if the rollback definitely happened, and false if its outcome is unknown.
 func (p *SnapshotModel) Restore(sure bool) {
 	l := p.ledger
 	l.mu.Lock()
@@ -86,7 +86,7 @@ func (p *SnapshotModel) Check(data []byte) error {
 			return fmt.Errorf("snapshot: cell %d holds %s, want one of %v", i, l.describe(b), marks)
 		}
 		seen[i] = at
-		if m := marks[at]; !m.zeros || zeros == 1 { // otherwise it is ambiguous which record of zeros this is
+		if m := marks[at]; !m.zeros || zeros == 1 { // If the cell has several all-zero candidates, it is ambiguous which of them was read, so no bound follows.
 			since = max(since, m.since)
 		}
 	}

@@ -37,7 +37,7 @@ const (
 	fioOffset  = volumeSize / 2
 )
 
-// world holds the cluster and the workloads that run on it.
+// soakEnv holds the cluster under test and the workloads that run on it.
 type world struct {
 	*harness.Cluster
 	seed  uint64

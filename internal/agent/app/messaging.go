@@ -41,8 +41,8 @@ func (s *Services) newMesh(o Options) *bus.Mesh {
 	})
 }
 
-// isConfined reports whether this server's record or its certificate confines it. The two differ
-// for a moment after a change of roles.
+// isConfined reports whether this server is confined according to either its record or its
+// certificate. The two disagree briefly after a change of roles.
 func (s *Services) isConfined() bool {
 	return s.hasConfinedCertificate() || record.Confined(s.view.State().Servers.Get(s.serverID))
 }

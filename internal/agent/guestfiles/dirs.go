@@ -37,8 +37,8 @@ func (d Dirs) Make(guestID string) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("create guest directory: %w", err)
 	}
-	// An interrupted start can leave the directory with the guest's user, who must not be able to
-	// rename the files that the daemon is about to write there.
+	// An interrupted start can leave the directory owned by the guest's user. Take it back, so that
+	// this user cannot rename the files that the daemon is about to write there.
 	if err := errors.Join(os.Lchown(dir, os.Geteuid(), os.Getegid()), os.Chmod(dir, 0o700)); err != nil {
 		return "", fmt.Errorf("reclaim guest directory: %w", err)
 	}

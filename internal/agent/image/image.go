@@ -19,14 +19,16 @@ type imageStep uint8
 const (
 	noImageStep imageStep = iota
 	fetch
-	// fetchToRun fetches a copy that the image record does not list. See imageUse.
+	// fetchToRun fetches a copy that an app instance needs. The image record does not list such a
+	// copy; see imageUse.
 	fetchToRun
 	// confirm marks the local copy as ready in the record.
 	confirm
 	// recheck looks on disk for a copy that the record lists as ready. The copy was either just
 	// imported or lost.
 	recheck
-	// keepImage records a copy again that was dropped from the record while this server was down.
+	// keepImage adds the local copy back to the image record, from which it was dropped while this
+	// server was down.
 	keepImage
 	deleteImage
 )
@@ -45,8 +47,9 @@ type imageUse struct {
 	run bool
 }
 
-// nextForImage returns the next step for an image. image is nil if its record was deleted. In that
-// case the copy, unlike a replica, can be deleted unless it is in use on this server.
+// nextForImage returns the next step for this server's copy of an image. here reports whether the
+// copy exists locally. image is nil if the image's record was deleted; the copy is then deleted
+// unless it is in use on this server. (A replica without a record, by contrast, is not deleted.)
 func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, use imageUse) imageStep {
 	c := copyOn(image, serverID)
 	switch {

@@ -55,7 +55,8 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 	return nil
 }
 
-// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+// Pass is the Reconciler's part of one reconcile pass of the agent. It holds the Reconciler's lock
+// from BeginPass to End.
 type Pass struct {
 	rc   *Reconciler
 	plan *reconcile.Plan

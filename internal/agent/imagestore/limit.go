@@ -33,7 +33,7 @@ func newUnpackLimit(settings *argonv1.Settings, dir string) (unpackLimit, error)
 	return unpackLimit{int64(max(1, free/2)), "that is half of the free space in " + dir}, nil
 }
 
-// explain adds the limit to an error that it has caused.
+// explain adds the limit's value and source to err if err was caused by the limit.
 func (l unpackLimit) explain(err error) error {
 	if errors.Is(err, rootfs.ErrTooLarge) {
 		return fmt.Errorf("%w (the limit is %s; %s)", err, humanize.IBytes(uint64(l.bytes)), l.reason)

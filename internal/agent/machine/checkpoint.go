@@ -73,10 +73,10 @@ func nextForResume(m *argonv1.Machine, disks disksSeen) machineStep {
 	return noMachineStep
 }
 
-// superseded reports whether the machine's saved memory takes precedence over the guest, which must
-// therefore not resume. Either the guest was saved for a suspend, or its restore was interrupted. A
-// stale view may still show the resume request from which the guest was restored; that request does
-// not supersede it.
+// supersededByCheckpoint reports whether the machine must resume from its saved memory instead of
+// from the guest g, which therefore must not be unpaused. That is the case if the guest was saved
+// for a suspend, or if its restore was interrupted. It is not the case for a guest that was fully
+// restored from the requested checkpoint, even if a stale view still shows the resume request.
 func superseded(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetRun().GetResume() != nil && g.phase != guestPhase{restored, m.GetRun().GetResume().GetCheckpointId()}
 }

@@ -386,8 +386,8 @@ func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint
 // commitCheckpoint marks the checkpoint as ready. From then on a suspended machine resumes from the
 // checkpoint, and its guest must not run again.
 func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t checkpointResult) error {
-	// The job is canceled as soon as the view shows the commit, which may be before the commit's
-	// response arrives.
+	// Ignore cancellation: the job is canceled as soon as the commit appears in the cached catalog
+	// view, which may be before the commit's response arrives.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointStepTimeout)
 	defer cancel()
 	err := cp.change(bounded, c, func(c *argonv1.Checkpoint, now *argonv1.Machine) error {

@@ -24,8 +24,8 @@ type Networks interface {
 	// Plug creates the host side of an interface that is attached to a network. The caller closes
 	// the device once the guest has it.
 	Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error)
-	// Release stops answering for a machine's floating IPs before the machine moves to another
-	// server. If the migration fails, this server answers for them again.
+	// Release stops this server from answering for a machine's floating IPs before the machine
+	// migrates. If the migration fails, this server resumes answering for those addresses.
 	Release(m *argonv1.Machine) error
 }
 
@@ -57,7 +57,7 @@ type Transport interface {
 }
 
 // Volumes gives jobs access to the volumes attached on this server. It is implemented by
-// volume.Reconciler, and must not be called during a pass.
+// volume.Reconciler. Its methods must not be called during a reconcile pass.
 type Volumes interface {
 	Disk(volumeID, machineID string) (disk hypervisor.Disk, ready bool, err error)
 	Flush(ctx context.Context, volumeIDs []string) error
@@ -66,14 +66,15 @@ type Volumes interface {
 	Connect(ctx context.Context, volumeID string) (*volume.Connection, error)
 }
 
-// VolumeStates describes this server's attachments during a pass. It is implemented by volume.Pass.
+// VolumeStates reports the state of this server's volume attachments during a reconcile pass. It is
+// implemented by volume.Pass.
 type VolumeStates interface {
 	DiskState(volumeID, machineID string) volume.DiskState
 	Serves(volumeID, machineID string) bool
 	AttachedForMachine(volumeID string) bool
 }
 
-// ImageStates describes this server's images during a pass.
+// ImageStates reports which images this server has during a reconcile pass.
 type ImageStates interface {
 	// Has reports whether an image is completely stored on this server.
 	Has(imageID string) bool

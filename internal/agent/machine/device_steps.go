@@ -320,7 +320,7 @@ func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest
 	}
 	h := record.EffectiveHardware(now)
 	if !proto.Equal(h, record.EffectiveHardware(m)) {
-		return nil, reconcile.ErrStale // The view will catch up shortly.
+		return nil, reconcile.ErrStale // The cached catalog view is behind the store and will catch up shortly.
 	}
 	bounded, cancel := withHypervisorTimeout(ctx, hp.Tick)
 	defer cancel()

@@ -55,8 +55,8 @@ func (mon *monitor) pollGuestAgent(ctx context.Context, g *guest) {
 	}
 }
 
-// guestPause describes a pause during which the guest's clock was stopped. machine and since, the
-// start of the pause, are set only if the pause warrants an event.
+// guestPause describes a pause during which the guest's clock was stopped. The machine and since
+// fields are set only if the pause should be reported as an event; since is the start of the pause.
 type guestPause struct {
 	machine *argonv1.Machine
 	since   time.Time

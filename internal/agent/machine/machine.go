@@ -61,10 +61,10 @@ type guestSeen struct {
 	ports    portsSeen
 	hardware hardwareSeen
 	secrets  secretsSeen
-	// phase is the guest's phase in this run of the daemon.
+	// phase is the guest's lifecycle phase, as tracked by the current daemon process.
 	phase guestPhase
-	// suspending is set if the record shows that any run of the daemon is saving the guest's memory
-	// for a suspend.
+	// suspending is set if the catalog shows that the guest's memory is being saved for a suspend,
+	// whether this daemon process or an earlier one began the save.
 	suspending bool
 }
 
@@ -125,8 +125,8 @@ func (g *guestSeen) isSaving() bool { return g.suspending || g.phase.is == savin
 type machineSeen struct {
 	guests []guestSeen
 	disks  disksSeen
-	// doing describes a slow operation that precedes the guest's start, or is empty if there is
-	// none.
+	// doing describes a slow operation that must finish before the guest starts, or is empty if
+	// there is none.
 	doing string
 	// retryAt and failure are set after a failed start or a crash.
 	retryAt time.Time
@@ -137,9 +137,9 @@ type machineSeen struct {
 type disksSeen struct {
 	// ready is set if all attachments are serving I/O.
 	ready bool
-	// over is the reason why an attachment used by the guest has ended, or empty if none has.
+	// endReason explains why an attachment used by the guest has ended, or is empty if none has.
 	over string
-	// waits describes why the attachments are not ready or, if there is a guest, why its I/O is
+	// waitReason explains why the attachments are not ready or, if there is a guest, why its I/O is
 	// blocked. It is empty if nothing is waiting.
 	waits string
 	// full is set if the wait is for free disk space.
@@ -247,7 +247,7 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 		return nextForStop(m, g, now)
 	}
 	if g.isHalted(now) {
-		return kill // It is then restarted.
+		return kill // The machine is restarted after the kill.
 	}
 	if leftPaused(m, g) && allowed && now.Sub(g.resumedAt) >= reconcile.FirstPause {
 		return resume
@@ -356,8 +356,8 @@ func stopTimeout(m *argonv1.Machine) time.Duration {
 }
 
 // noteStop records when a stop was first requested. If the request is withdrawn and the guest has
-// not shut down within the stop timeout, the button press is forgotten, and a later poweroff counts
-// as the guest's own.
+// not shut down within the stop timeout, noteStop clears the recorded power button press, so that a
+// later poweroff is treated as initiated by the guest.
 func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
 	stops := stopRequested(m, *g)
 	switch {

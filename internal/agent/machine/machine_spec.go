@@ -78,7 +78,7 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 	if spec.Disks, err = l.disksOf(m, h); err != nil {
 		return hypervisor.Spec{}, err
 	}
-	// This comes last because the caller must close the devices that it opens.
+	// Connect the NICs last, because plug opens devices that the caller must close.
 	err = l.plug(&spec, m, h)
 	return spec, err
 }
@@ -110,10 +110,10 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 	return disk, nil
 }
 
-// announce records that the machine is starting, immediately before it is started. This ensures
-// that the record never shows a finished run as still running, and that a machine that was moved or
-// stopped in the meantime is not started. announce also records the result of hardware as the
-// active hardware, and returns the machine with that hardware applied.
+// recordStarting marks the machine as starting in the catalog, immediately before its guest is
+// started. This ensures that the record never shows a finished run as still running, and that a
+// machine that was moved or stopped in the meantime is not started. It also stores the result of
+// the hardware callback as the active hardware, and returns the machine with that hardware applied.
 func (l *launcher) announce(ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {

@@ -91,8 +91,9 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	p.plan.Add(key, j)
 }
 
-// machineJob returns the job that executes a step, and its key. The job's Step holds only the
-// suffix that distinguishes it from other jobs for the same step.
+// machineJob returns the job that executes a step, and the job's key. The Step field holds only a
+// suffix that distinguishes the job from others for the same step; the caller prepends the step
+// name and epoch.
 func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *guest, seen machineSeen) (key string, j reconcile.Job) {
 	rc, key := p.rc, "machine/"+id
 	switch step {
@@ -155,7 +156,8 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 	return key, j
 }
 
-// observeMachine collects the observed state on which the decisions are based.
+// observeMachine collects the observed state from which a machine's next step and status are
+// computed.
 func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) machineSeen {
 	seen := machineSeen{doing: local.doing}
 	suspending := beingSuspended(p.plan.State, m)
@@ -219,10 +221,11 @@ func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) 
 }
 
 // report writes an observation to the machine's record and emits an event. It does neither if the
-// epoch, the desired state or the status has changed since the observation was made. For example, a
-// stale view shows a machine that has just powered itself off as one to start. Likewise, a machine
-// that is starting again must not be reported as stopped, or it would be assigned to another
-// server.
+// epoch, the desired state or the status has changed since the observation was made.
+//
+// Stale observations are harmful. For example, in an outdated view, a machine that has just powered
+// itself off appears to need starting. Likewise, if a restarting machine were reported as stopped,
+// it would be assigned to another server.
 func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
 	var old *argonv1.MachineStatus
 	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
@@ -308,7 +311,7 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	return fmt.Errorf("start guest: %w", err)
 }
 
-// kindOf returns the kind of a workload in the terms of package hypervisor.
+// kindOf returns the hypervisor.Kind of a machine: container or VM.
 func kindOf(m *argonv1.Machine) hypervisor.Kind {
 	if record.IsContainer(m) {
 		return hypervisor.KindContainer

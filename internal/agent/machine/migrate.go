@@ -40,10 +40,12 @@ func checkIncomingMigration(st *catalog.State, serverID, from, guestID string) e
 }
 
 // shouldResumeAfterMigration reports whether a guest that was paused, or released its disks, for a
-// migration should run again. The record assigns the machine to this guest, so no other guest owns
-// it or can own it while this server holds its lease. A target guest qualifies because the handover
-// was committed. A source guest qualifies because its migration was removed from the record, so the
-// handover can no longer commit. A later migration does not keep the source guest paused.
+// migration should run again. The caller has checked that the record assigns the machine to this
+// guest, so no other guest can own the machine while this server holds its lease.
+//
+// A target guest resumes because the handover was committed. A source guest resumes once its
+// migration has been removed from the record, because the handover can then no longer commit. The
+// source guest resumes even if a newer migration has been requested since.
 func shouldResumeAfterMigration(m *argonv1.Machine, g guestSeen) bool {
 	switch mig := m.GetAssignment().GetMigration(); {
 	case g.phase.is == arriving:
@@ -102,7 +104,7 @@ func (s migrationStep) String() string { return [...]string{"none", "send", "abo
 type migrationSeen struct {
 	// guest is the machine's current guest, or nil if it has none on this server.
 	guest *guestSeen
-	// sending is set if this run of the daemon is sending the guest.
+	// sending is set if the current daemon process is sending the guest.
 	sending bool
 	// unattached is set if some of the machine's disks are not attached here yet, because it has
 	// just arrived.
@@ -110,7 +112,7 @@ type migrationSeen struct {
 	// target is the name of the target server.
 	target      string
 	targetAlive bool
-	// elapsed is how long this run of the daemon has known about the migration.
+	// elapsed is how long the current daemon process has known about the migration.
 	elapsed time.Duration
 }
 

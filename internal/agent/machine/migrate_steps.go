@@ -77,7 +77,7 @@ func (p *Pass) observeMigration(key string, m *argonv1.Machine, local *machine) 
 func (mg *migrations) send(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	err := mg.migrate(ctx, m, g)
 	if err == nil || ctx.Err() != nil || errors.Is(err, reconcile.ErrStale) {
-		return err // The next pass decides what follows.
+		return err // The next reconcile pass chooses the next step.
 	}
 	return mg.abort(ctx, m, g, err.Error())
 }
@@ -173,7 +173,8 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 	}
 }
 
-// stillCurrent reports whether the record now still has the migration on which a step was decided.
+// stillCurrent reports whether the latest record, now, has the same assignment and migration as
+// decided, the record from which the step was chosen.
 func (mg *migrations) stillCurrent(now, decided *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
 		now.GetAssignment().GetMigration() != nil && now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
@@ -227,7 +228,8 @@ func (g *guest) cancelTransfer(ctx context.Context) error {
 	return nil
 }
 
-// decline removes the migration from the record and stores the reason for its failure.
+// recordFailure removes the migration from the machine's record and stores the reason for its
+// failure.
 func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why string) error {
 	ctx, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
@@ -236,7 +238,7 @@ func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why strin
 		if now.GetAssignment().GetMigration() == nil || now.GetAssignment().GetMigration().GetId() != mig.GetId() {
 			return reconcile.ErrStale
 		}
-		source := mg.View.State().Servers.Get(now.GetAssignment().GetServerId()) // The target also calls decline.
+		source := mg.View.State().Servers.Get(now.GetAssignment().GetServerId()) // The target server also calls this method, so the source may not be this server.
 		workload.EndMigration(now.Assignment, source, mg.Now(), why)
 		return nil
 	})
@@ -387,7 +389,7 @@ func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
 	}
 	at := g.resumedAfterMigration
 	if at.IsZero() {
-		at = p.plan.Now // Only an earlier run of the daemon knew the exact time.
+		at = p.plan.Now // The daemon has restarted since the resume, so the exact time is unknown.
 	}
 	p.plan.Add("arrival/"+id, reconcile.Job{Step: "record", Run: func(ctx context.Context) error { return rc.migrations.recordArrival(ctx, m, at) }})
 }

@@ -6,7 +6,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+// Pass holds the Reconciler's state for one of the agent's reconcile passes. It holds the
+// Reconciler's lock from BeginPass to End.
 type Pass struct {
 	rc      *Reconciler
 	plan    *reconcile.Plan
@@ -25,8 +26,9 @@ func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
 // End unlocks the Reconciler.
 func (p *Pass) End() { p.rc.table.mu.Unlock() }
 
-// DesiredState returns the state that all reconcilers must use in this pass. That is st until
-// ShutDown is called, and from then on a copy in which every machine is ordered off this server.
+// DesiredState returns the state that all reconcilers must use in this pass. It returns st itself
+// until ShutDown is called. After that, it returns a copy of st in which every machine must leave
+// this server.
 func (p *Pass) DesiredState(st *catalog.State) *catalog.State {
 	if p.rc.table.leaving {
 		return withMachinesOrderedOff(st, p.rc.ServerID)
@@ -45,7 +47,8 @@ func (p *Pass) Guests() volume.Guests {
 	return guests
 }
 
-// Plan adds the next jobs for each machine and checkpoint. The volumes must have been planned.
+// Plan adds the next jobs for each machine and checkpoint. It must be called after the volume
+// reconciler has planned its jobs.
 func (p *Pass) Plan(volumes VolumeStates, images ImageStates) {
 	p.volumes, p.images = volumes, images
 	p.planProbe()

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// phase is the operation that this run of the daemon is performing on a guest. At most one is in
-// progress at a time: the guest's memory is being saved, sent, restored or received.
+// phase is the operation that the current daemon process is performing on a guest: saving, sending,
+// restoring or receiving its memory. At most one operation is in progress at a time.
 type phase uint8
 
 const (
@@ -24,8 +24,8 @@ const (
 	saving
 	// sending means that the guest's memory is being sent to another server.
 	sending
-	// handingOver means that all but the final state has been sent and the disks are being
-	// detached. The machine is about to run on the target.
+	// handingOver means that the memory transfer is complete except for the guest's final state,
+	// and that the disks are being detached. The machine is about to run on the target.
 	handingOver
 )
 
@@ -39,8 +39,8 @@ type phaseEvent uint8
 const (
 	// receiveBegan means that the guest is the target of a migration.
 	receiveBegan phaseEvent = iota
-	// restoreSettled means that the view shows the record as it is after the restore, or that it is
-	// unknown whether the restore was recorded.
+	// restoreSettled ends the restored phase. It occurs when the catalog view no longer shows the
+	// resume request, or when the write that clears the request has an unknown outcome.
 	restoreSettled
 	// guestResumed means that the guest was resumed after a migration paused it.
 	guestResumed
@@ -84,8 +84,9 @@ type guestPhase struct {
 	of string
 }
 
-// after returns the phase that follows event e, or an error if e is invalid in this phase. of
-// identifies the new phase's operation. If it is empty, the previous ID is kept.
+// after returns the phase that follows event e, or an error if e is invalid in this phase. The of
+// argument is the checkpoint or migration ID for the new phase; if it is empty, the previous ID is
+// kept.
 func (p guestPhase) after(e phaseEvent, of string) (guestPhase, error) {
 	next, ok := transitions[p.is][e]
 	if !ok {

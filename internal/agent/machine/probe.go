@@ -15,8 +15,8 @@ import (
 // errNotProbed is returned while guests must wait for the acceleration probe.
 var errNotProbed = errors.New("the server is still probing for hardware acceleration")
 
-// planProbe plans the acceleration probe, which runs once per run of the daemon before any guest
-// starts. The probe can be slow.
+// planProbe plans the probe for hardware acceleration, which runs once after the daemon starts and
+// before any guest starts. The probe can be slow.
 func (p *Pass) planProbe() {
 	rc := p.rc
 	server := p.plan.State.Servers.Get(rc.ServerID)
@@ -65,8 +65,8 @@ func accelerationOf(a hypervisor.Acceleration) argonv1.Acceleration {
 	return is
 }
 
-// emitOnce emits an event unless an identical one is among the subject's most recent events. Every
-// run of the daemon would otherwise repeat it.
+// emitOnce emits an event unless an identical one is among the subject's most recent events.
+// Otherwise the event would be repeated at every daemon restart.
 func (rc *Reconciler) emitOnce(ctx context.Context, e *argonv1.Event) {
 	last, err := rc.Store.Events.List(ctx, 20, catalog.EventFilter{Kind: e.GetKind(), Name: e.GetSubjectName()})
 	if err != nil {
@@ -80,7 +80,8 @@ func (rc *Reconciler) emitOnce(ctx context.Context, e *argonv1.Event) {
 	rc.Emit(ctx, e)
 }
 
-// probed returns the result of the probe, or an error if there is none yet.
+// probed returns the result of the acceleration probe, or an error if the probe has not succeeded
+// yet.
 func (rc *Reconciler) probed() (hypervisor.Probe, error) {
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()

@@ -54,7 +54,7 @@ func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *ar
 }
 
 // withMemory calls use with a reader for a checkpoint's memory. Progress is reported in the
-// machine's status, with what as the verb.
+// machine's status, where the what argument names the activity, such as "checked" or "read".
 func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, what string, use func(io.Reader) error) error {
 	conn, err := cp.connectMemory(ctx, c)
 	if err != nil {
@@ -136,15 +136,17 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 	}
 }
 
-// stillCurrent reports whether the record now still has the same resume request as m.
+// stillCurrent reports whether the latest record, now, has the same assignment and resume request
+// as m.
 func (cp *checkpoints) stillCurrent(now, m *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() && record.ToRun(now) &&
 		now.GetRun().GetResume() != nil && now.GetRun().GetResume().GetCheckpointId() == m.GetRun().GetResume().GetCheckpointId()
 }
 
-// refuse ends a request to resume from an unusable checkpoint. The machine boots if it was lost and
-// its policy allows that fallback. It stays suspended if the checkpoint is from a suspend, and is
-// stopped if a user requested the resume.
+// refuse ends a request to resume from an unusable checkpoint. If the machine is being recovered
+// after a failure and its policy allows it, the machine boots from its disks instead. If the
+// checkpoint is from a suspend, the machine stays suspended. If a user requested the resume, the
+// machine is stopped.
 func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error) error {
 	var what string
 	bounded, cancel := reconcile.WriteContext(ctx)
@@ -178,8 +180,8 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 }
 
 // restore creates a guest from a checkpoint's memory. The resume request is cleared immediately
-// before the vCPUs start. Until then the saved memory is authoritative, and afterwards the guest
-// is.
+// before the vCPUs start. Until then the checkpoint holds the machine's authoritative state;
+// afterwards the running guest does.
 func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint) error {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
 	m, err := cp.launcher.announce(ctx, id, epoch, func(*argonv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })

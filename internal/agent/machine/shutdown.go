@@ -37,8 +37,8 @@ func (rc *Reconciler) ShutDown(ctx context.Context) {
 	}
 }
 
-// withMachinesOrderedOff returns a copy of the catalog in which every machine on the server is
-// ordered to move, so that its guest is stopped and no new one is started.
+// withMachinesOrderedOff returns a copy of the catalog in which every machine on the server has a
+// pending move request, so that its guest is stopped and no new one is started.
 func withMachinesOrderedOff(st *catalog.State, serverID string) *catalog.State {
 	next := st.Clone()
 	for m := range st.MachinesOn(serverID) {

@@ -66,10 +66,11 @@ type guest struct {
 	killed bool
 	// resumedAfterMigration is when the guest was resumed after a migration.
 	resumedAfterMigration time.Time
-	// waitedSince is when the guest's clock began to fall behind because of a blocked disk, or zero
-	// once that has been handled.
+	// waitedSince is when the guest's clock began to fall behind because of a blocked disk. It is
+	// reset to zero once setClock has handled the pause.
 	waitedSince time.Time
-	// changing is held while the guest's devices are being changed or must not change.
+	// changing is a lock that is held while the guest's devices are being changed, and during
+	// operations that require them to stay unchanged.
 	changing chan struct{}
 	// pauses passes the most recent pause to the goroutine that sets the guest's clock.
 	pauses chan guestPause
@@ -110,7 +111,7 @@ func (t *guestTable) markAdopted(ctx context.Context, g *guest, handle hyperviso
 	defer t.mu.Unlock()
 	g.plugger, _ = handle.(hypervisor.Plugger)
 	g.handle, g.adopted, g.since, g.machineType = handle, true, t.Now(), about.Machine
-	g.setStatus(now, g.since) // Count a halt from now, because the guest may have run during the query.
+	g.setStatus(now, g.since) // Measure a halt from the current time, because the guest may have run during the query.
 }
 
 // refreshStatus queries a guest's status and stores it. It discards the reply if the status was

@@ -72,7 +72,7 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 	for _, id := range load.Machines {
 		m := st.Machines.Get(id)
 		if m == nil || m.GetAssignment().GetServerId() != p.ServerID {
-			continue // The machine is leaving or migrating to this server.
+			continue // The machine is leaving this server, or is still migrating to it.
 		}
 		state := stateLabel(m.GetStatus().GetState())
 		if c := m.GetInstanceOf(); c != nil {

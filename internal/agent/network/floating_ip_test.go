@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// A floating IP released for a migration stays released until that migration is gone from the
-// record, which means that the machine has stayed.
+// A floating IP that was released for a migration stays released until the migration is removed
+// from the record, which happens when the machine stays on this server.
 func TestWithoutReleased(t *testing.T) {
 	of := func(leaves string) []layout.Network {
 		return []layout.Network{{FloatingIPs: []layout.FloatingIP{{Machine: "web", OutgoingMigration: leaves}, {Machine: "db"}}}}

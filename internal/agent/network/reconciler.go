@@ -44,8 +44,8 @@ type Reconciler struct {
 	speaker *bgp.Speaker
 	// hop returns the host address that routers use as the next hop for a floating IP.
 	hop func(layout.FloatingIP) netip.Addr
-	// possible returns an error if this host cannot have networks, and vlans if it cannot have
-	// VLANs.
+	// possible returns an error if this host cannot connect machines to networks. vlans returns an
+	// error if the host does not support VLANs.
 	possible, vlans func() error
 	// hasIPv6 reports whether this host's kernel supports IPv6.
 	hasIPv6 func() bool
@@ -54,14 +54,15 @@ type Reconciler struct {
 	encryption func() *argonv1.Encryption
 
 	mu sync.Mutex
-	// feed delivers the changes since state. list is up to date with state.
+	// feed delivers the catalog changes made since the snapshot in state. list holds this server's
+	// networks as of that snapshot.
 	feed  *catalog.Feed
 	state *catalog.State
 	list  []layout.Network
 	// released maps machine IDs to migration IDs; see withoutReleased.
 	released map[string]string
-	// routers are the BGP peers. served holds the networks configured in the kernel, whose floating
-	// IPs are announced to them.
+	// routers are the BGP peers. served holds the networks that are configured in the kernel. The
+	// floating IPs of those networks are announced to the routers.
 	routers []layout.Router
 	served  []layout.Network
 }
@@ -170,9 +171,10 @@ func (n *Reconciler) current() ([]layout.Network, <-chan struct{}) {
 	return n.list, changed
 }
 
-// applyChanges returns this server's networks after the changes, and reports whether the changes
-// affect it. Most do not. Networks may have very many members, so machine changes are applied
-// incrementally, at a cost linear in their number. The caller holds mu.
+// applyChanges returns this server's networks after the catalog changes, and reports whether the
+// changes affect this server. Most changes do not. Because a network may have very many members,
+// machine changes are applied incrementally, at a cost linear in the number of changes. The caller
+// holds mu.
 func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []layout.Network, concerned bool) {
 	rebuild := c.All || n.state == nil && len(c.Refs) > 0
 	var machines []layout.Change

@@ -16,7 +16,7 @@ type Env struct {
 	// ServerID identifies this server.
 	ServerID string
 	Store    *catalog.Store
-	// View must be running.
+	// View is the cached view of the catalog. It must already be running.
 	View *catalog.View
 	Now  func() time.Time
 	// Tick is the longest interval between two passes, and the unit of several timeouts.
@@ -67,9 +67,9 @@ func Closed(c <-chan struct{}) bool {
 // decision is made again once the view shows the change.
 var ErrStale = errors.New("record changed concurrently")
 
-// WriteContext returns a context for a catalog write that has a timeout but ignores cancellation.
-// The view may show the write before its response arrives. The step is then no longer planned and
-// is canceled, but it must still act on the response.
+// WriteContext returns a context for a catalog write that has a timeout but ignores cancellation. A
+// write may appear in the view before its response arrives. The next pass then cancels the job that
+// made the write, but the job must still handle the response.
 func WriteContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
 }

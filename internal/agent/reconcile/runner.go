@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Runner executes the jobs that passes plan, at most one at a time for each key. Its methods are safe
-// for concurrent use, but a pass may call only Wake and Go. It uses its Plan for the rest.
+// Runner executes the jobs that reconcile passes plan, at most one at a time for each key. Its
+// methods are safe for concurrent use, but code that runs during a pass may call only Wake and Go,
+// and must use the Plan for everything else.
 type Runner struct {
 	env  Env
 	wake chan struct{}

@@ -92,8 +92,9 @@ func anyReplicaOn(st *catalog.State, serverID, disk string) bool {
 	return false
 }
 
-// withObserved merges the observed disks with the operator's settings in the server's record. A recorded
-// disk that was not observed stays, as not found, until it is removed and no replica is recorded on it.
+// withObserved merges the observed disks with the operator's settings in the server's record. A
+// recorded disk that was not observed is listed as not found. It is dropped only after the operator
+// has removed it and no replica is recorded on it.
 func withObserved(st *catalog.State, s *argonv1.Server, observed []*argonv1.Disk, now time.Time) []*argonv1.Disk {
 	for _, d := range s.GetDisks() {
 		seen := slices.ContainsFunc(observed, func(o *argonv1.Disk) bool { return o.GetName() == d.GetName() })
@@ -169,9 +170,10 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 	return events
 }
 
-// planDiskChoice records the disk of a new replica before anything is created on it, so that the
-// leader knows what to rebuild if the disk hangs. A replica that already exists predates the
-// server's second disk or a catalog restore.
+// planDiskChoice records the disk of a new replica before anything is created on that disk, so that
+// the leader knows what to rebuild if the disk hangs. If the replica already exists, its current
+// disk is recorded. That happens when the replica was created before the server had a second disk,
+// or before a catalog restore.
 func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
 	var name string
 	if exists {

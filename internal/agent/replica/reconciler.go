@@ -19,8 +19,8 @@ type Storage interface {
 	Remove(volumeID string, replicaID uint32) error
 	// Disk returns the name of the disk that holds a replica.
 	Disk(volumeID string, replicaID uint32) string
-	// MarkLeftover records a leftover without touching its disk. Leftovers lists the recorded
-	// leftovers, and RemoveLeftover deletes one.
+	// MarkLeftover records a replica for later deletion, without accessing the replica's disk.
+	// Leftovers lists the replicas recorded this way, and RemoveLeftover deletes one.
 	MarkLeftover(Leftover) error
 	Leftovers() ([]Leftover, error)
 	RemoveLeftover(Leftover) error
@@ -41,7 +41,7 @@ type Space interface {
 	// Disks returns the replica disks and their health. It does not block, and the caller owns the
 	// result.
 	Disks() []*argonv1.Disk
-	// GiveUp stops using an added disk. An unknown disk is not an error.
+	// Retire stops using a disk that was added to the server. An unknown disk is not an error.
 	GiveUp(name string) error
 }
 
@@ -109,7 +109,8 @@ func (rc *Reconciler) Scan() error {
 	return nil
 }
 
-// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+// Pass holds the Reconciler's state for one of the agent's reconcile passes. It holds the
+// Reconciler's lock from BeginPass to End.
 type Pass struct {
 	rc     *Reconciler
 	plan   *reconcile.Plan

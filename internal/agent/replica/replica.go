@@ -53,10 +53,10 @@ type observedReplica struct {
 // nextForReplica returns a replica's next step. behind reports that the new replica shares no data
 // with the others, so the primary must resync it in full.
 //
-// A replica created from the volume's base differs from the others only in what was written since
-// the first attachment. A base image is fetched for that purpose. A base snapshot of another volume
-// is never fetched, so a replica on a server without it starts empty. So does a replica of a volume
-// in use whose image is unavailable.
+// A replica created from the volume's base lacks only the writes made since the volume was first
+// attached, so a base image is worth fetching. A new replica starts empty in two cases: the base is
+// a snapshot of another volume that this server does not have (snapshots are never fetched), or the
+// volume is in use and its image is unavailable.
 func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica) (step replicaStep, behind bool) {
 	fresh, base := v.GetEpoch() == 0, v.GetBase()
 	removing := record.BeingRemoved(r)
@@ -82,7 +82,7 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica)
 		case !fresh && !seen.fetchable:
 			return createReplica, true
 		case !seen.baseRecorded:
-			return keep, false // the base is gone, which the controller knows
+			return keep, false // the base was deleted, and the controller can see that too
 		}
 		return fetchImage, false
 	case argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC:
@@ -175,11 +175,14 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 	return rc.recordCreated(ctx, v, req, made)
 }
 
-// recordCreated records that a replica was created. A replica with the same initial content as the
-// others is in sync if the volume was never attached. The compare-and-swap guarantees this, because
-// attaching takes the first epoch. Otherwise the replica lacks the later writes or, if it shares no
-// data with the others, everything. Its base must still be the recorded one, because a base that no
-// replica needs may be deleted.
+// recordCreated records that a replica was created. The replica is in sync if it has the same
+// initial content as the others and the volume was never attached. The compare-and-swap rules out a
+// concurrent first attachment, because attaching increments the volume's epoch. Otherwise the
+// replica is out of sync: it lacks the later writes or, if it shares no data with the others, all
+// data.
+//
+// The replica's base must still be the base in the record, because a base that no replica needs may
+// be deleted.
 func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req device.ReplicaSpec, made device.CreateResult) error {
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()

@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Thousands of servers cannot report every change in workload usage.
+// Most changes in workload usage do not trigger a report, because that would not scale to thousands
+// of servers.
 func TestCPUUsageChanged(t *testing.T) {
 	known := []*argonv1.WorkloadUsage{{MachineId: "m"}}
 	if cpuUsageChanged(known, []*argonv1.WorkloadUsage{{MachineId: "m", MemoryBytes: 1 << 40, NetworkBytesPerSecond: 1e9, WrittenBytesPerSecond: 1e9}}) {

@@ -21,8 +21,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file distributes the secret encryption keys to the servers that may vote, and gives workloads
-// their secrets. A confined server has no key: it asks a voter for each value (docs/decisions/0067).
+// This file distributes the secret encryption keys to the servers that are eligible to vote, and
+// gives workloads their secrets. Other servers are called confined: they hold no key, and ask a
+// voter for each secret value (docs/decisions/0067).
 
 const (
 	// fetchTimeout bounds a request to another server for a key or secret.
@@ -57,7 +58,8 @@ func (m *Manager) Keys() *secret.Keys { return m.keys }
 type keyGoal struct {
 	cluster  *argonv1.Cluster
 	confined bool
-	// onVoter is set on a confined server once a voter has the keys, so that no last copy is deleted.
+	// onVoter is set on a confined server once a voter has the newest key. The server deletes its
+	// own keys only then, so that it never deletes the last copy of a key.
 	onVoter bool
 }
 

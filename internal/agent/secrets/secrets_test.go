@@ -12,7 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
-// A server that becomes confined deletes its key, but not before a voter has it, and asks for no other.
+// A server that becomes confined deletes its encryption key, but only after a voter has that key.
+// It never fetches another key.
 func TestConfinedServerDeletesItsSecretKey(t *testing.T) {
 	keys := &secret.Keys{Dir: t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) {
 		t.Error("a confined server asked for a key")

@@ -51,10 +51,13 @@ const (
 	quorumTimeout = 10 * time.Second
 )
 
-// Leave prepares an orderly stop of the server with the same checks as a drain. Machines migrate if they
-// can and are shut down through their guests otherwise. Leave then waits for resyncs from this server and
-// for its vote to move, and reports what will still become unavailable. A stop cannot be refused, so all
-// of this ends after timeout; with 0 nothing is waited for. The agent must be running.
+// Leave prepares an orderly stop of the server, with the same checks as a drain. It migrates the
+// machines that can move and gracefully shuts down the rest. It then waits until resyncs from this
+// server have finished and another server has replaced it as a voter, and reports what will still
+// become unavailable.
+//
+// A stop cannot be refused, so Leave stops waiting after timeout, and does not wait at all if
+// timeout is 0. The agent must be running.
 func (c *Coordinator) Leave(ctx context.Context, timeout time.Duration) {
 	st := c.View.State()
 	if timeout <= 0 || st == nil {
@@ -107,7 +110,8 @@ func (c *Coordinator) awaitSafeShutdown(ctx context.Context) {
 	for hasTemporaryRisk(c.View.State(), c.ServerID) {
 		bounded, cancel := context.WithTimeout(ctx, quorumTimeout)
 		err := c.View.Sync(bounded)
-		// A change of voters fails some requests at once; only silence means that quorum is lost.
+		// Requests can fail immediately while the set of voters changes, so only a timeout means
+		// that quorum is lost.
 		silent := err != nil && bounded.Err() != nil
 		cancel()
 		if silent || backoff.Sleep(ctx, shutdownRiskPoll) != nil {

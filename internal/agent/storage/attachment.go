@@ -30,8 +30,8 @@ type attachment struct {
 	cleanupOnce sync.Once
 }
 
-// serveNBD exports an attachment over NBD and, on success, takes ownership of it. See nbd.Options
-// for hangUp.
+// serveNBD exports an attachment over NBD and, on success, takes ownership of the attachment. The
+// hangUp argument sets nbd.Options.HangUp.
 func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, stats *metrics.Volume, forget func(), log *slog.Logger) (*attachment, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	server, err := nbd.Serve(ctx, nbd.Options{

@@ -72,7 +72,7 @@ func (d *Disks) open(disk *disks.Disk) error {
 	options := d.options
 	options.Dir = disk.Path()
 	options.Failed = func() {
-		if len(d.host.All()) > 1 { // a sole disk stays in use, at least to rebuild the replica
+		if len(d.host.All()) > 1 { // the server's only disk stays in use, so that the replica can at least be rebuilt
 			disk.RecordIOError()
 		}
 	}
@@ -99,7 +99,8 @@ func (d *Disks) openOrLose(disk *disks.Disk) {
 	}
 }
 
-// Inspect implements ops.Disks. It refuses a disk whose replicas would shadow those of another disk here.
+// Inspect implements ops.Disks. It refuses a disk that holds a replica that is also on another of
+// this server's disks.
 func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
 	found, err := d.host.Inspect(ctx, path)
 	for _, r := range found.GetReplicas() {
@@ -123,7 +124,7 @@ func (d *Disks) Disks() (list []*argonv1.Disk) {
 	return list
 }
 
-// GiveUp implements agent/replica.Space.
+// Retire implements agent/replica.Space.
 func (d *Disks) GiveUp(name string) error {
 	return d.host.Remove(name, func() {
 		if store := d.replicas.Drop(name); store != nil {

@@ -111,7 +111,7 @@ func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter
 // Disks implements agentreplica.Space.
 func (s Space) Disks() []*argonv1.Disk { return s.disks.Disks() }
 
-// GiveUp implements agentreplica.Space.
+// Retire implements agentreplica.Space.
 func (s Space) GiveUp(name string) error { return s.disks.GiveUp(name) }
 
 // Measure implements agentreplica.Space.

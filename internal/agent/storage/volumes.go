@@ -21,7 +21,7 @@ import (
 type Volumes struct {
 	stores volume.Store
 	socket func(volumeID string) string
-	// meeting synchronizes the volumes of a machine that are snapshotted together.
+	// barrier synchronizes the volumes of a machine that are snapshotted together.
 	meeting *mirror.Barrier
 	sockets *sockets
 	metrics *metrics.Volumes
@@ -33,7 +33,8 @@ type Volumes struct {
 // Options configures Volumes.
 type Options struct {
 	Stores volume.Store
-	// Meeting synchronizes the volumes of a group snapshot. The mirror store must use the same one.
+	// Barrier synchronizes the volumes of a group snapshot. The mirror store must use the same
+	// Barrier.
 	Meeting *mirror.Barrier
 	// Socket returns the path of a volume's NBD socket.
 	Socket func(volumeID string) string
@@ -105,12 +106,12 @@ func (v *Volumes) cleanupFunc(ctx context.Context, path string, volumeMetrics *m
 	}
 }
 
-// Instant implements agentvolume.Driver.
+// JoinSnapshot implements agentvolume.Driver.
 func (v *Volumes) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	return v.meeting.JoinSnapshot(ctx, group, volumes, stop)
 }
 
-// Notes returns a function that records volume notes as events for the operator.
+// Notes returns a function that records each volume.Note as an event for the operator.
 func Notes(events *catalog.EventQueue, view *catalog.View) func(string, volume.Note) {
 	return func(volumeID string, n volume.Note) {
 		events.Put(&argonv1.Event{

@@ -113,8 +113,9 @@ func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error
 		return nil, fmt.Errorf("volume %s is used by machine %s: stop the machine first",
 			v.GetMeta().GetName(), machinesOf(st, c.id)[0].GetMeta().GetName())
 	case local.why != "" && !rc.jobs.Running("volume/"+c.id):
-		// The previous failure is ignored while a retry is running. Otherwise every caller would
-		// leave early and thereby cancel the retry.
+		// The previous failure is ignored while a retry is running. Otherwise every Connect call
+		// would return that error at once, and the retry would be canceled because the volume has
+		// no users left.
 		return nil, errors.New(local.why)
 	case local.attachment == nil || local.detaching || !v.GetAttachment().GetConnected():
 		return nil, nil

@@ -23,8 +23,8 @@ type DiskState struct {
 	WaitReason string
 	// Full reports whether the volume is waiting for free space.
 	Full bool
-	// FailReason explains why a running guest cannot continue with the volume. It is empty if it
-	// can.
+	// FailReason explains why a running guest cannot continue with the volume. It is empty if the
+	// guest can continue.
 	FailReason string
 }
 
@@ -42,7 +42,8 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 		}
 		return s
 	case v.detaching:
-		// This server is detaching it. If the guest keeps running, the volume is attached again.
+		// This server is detaching the volume. If the guest keeps running, the volume is attached
+		// again.
 		return DiskState{Held: true, WaitReason: fmt.Sprintf("volume %s is being detached", name)}
 	case reconcile.Closed(v.attachment.Done()):
 		over := fmt.Sprintf("volume %s: %v", name, cmp.Or(v.attachment.Err(), errEnded))
@@ -82,7 +83,7 @@ func (rc *Reconciler) Disk(volumeID, machineID string) (disk hypervisor.Disk, re
 	return v.attachment.Disk(), reconcile.Closed(v.attachment.Ready()), nil
 }
 
-// Instant joins a group snapshot of attached volumes. See Driver.Instant.
+// JoinSnapshot joins a group snapshot of attached volumes. See Driver.JoinSnapshot.
 func (rc *Reconciler) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	return rc.driver.Instant(ctx, group, volumes, stop)
 }

@@ -15,13 +15,14 @@ type Driver interface {
 	// returns once the epoch is acquired; the attachment serves requests once Ready is closed. ctx
 	// bounds only the acquisition.
 	Attach(ctx context.Context, req AttachRequest) (Attachment, error)
-	// Instant joins a group snapshot of volumes attached on this server. The group's group_size
-	// must be one more than the number of volumes. Instant calls stop once all volumes are ready
-	// and before any is paused, and returns once all are paused. No later write is included in any
-	// of the snapshots.
+	// JoinSnapshot joins a group snapshot of volumes attached on this server. The caller counts as
+	// a member, so the group's group_size must be one more than the number of volumes. JoinSnapshot
+	// calls stop once all volumes are ready and before any is paused, and returns once all are
+	// paused. No later write is included in any of the snapshots.
 	Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
-	// StandBy serves a volume's socket without attaching the volume. Requests block until an Attach
-	// adopts the standby. Detach ends the standby, and must be called only when no requests are
+	// StandBy serves a volume's socket without attaching the volume, for a machine that is
+	// migrating to this server. Requests block until the result is passed to Attach as
+	// AttachRequest.Standby. Detach ends the standby, and must be called only when no requests are
 	// waiting.
 	StandBy(ctx context.Context, volumeID, machineID string, size int64) (Attachment, error)
 }
@@ -34,8 +35,8 @@ type AttachRequest struct {
 	// ForInstance marks an attachment for an app instance. The host's kernel resends unanswered
 	// requests, and would treat an error reply as a disk error.
 	ForInstance bool
-	// Standby, if set, is adopted: its clients become clients of the new attachment. It is
-	// unchanged if Attach fails.
+	// Standby, if set, is a result of StandBy whose clients are taken over by the new attachment.
+	// The standby is left unchanged if Attach fails.
 	Standby Attachment
 }
 

@@ -13,8 +13,8 @@ const (
 	detachTimeout = 30 * time.Second
 	// shutdownTimeout replaces detachTimeout when the daemon is shutting down.
 	shutdownTimeout = 5 * time.Second
-	// yieldTime is how long a server leaves a volume alone after releasing it for a user, so that
-	// the user's server has time to attach it.
+	// yieldTime is how long this server refrains from attaching a volume for maintenance after
+	// releasing it to a user on another server, so that the other server has time to attach it.
 	yieldTime = 10 * time.Second
 )
 
@@ -45,7 +45,8 @@ type Guests struct {
 	HandingOver map[string]bool
 }
 
-// Pass is the Reconciler's part of one pass. It holds the Reconciler's lock from BeginPass to End.
+// Pass holds the Reconciler's state for one of the agent's reconcile passes. It holds the
+// Reconciler's lock from BeginPass to End.
 type Pass struct {
 	rc   *Reconciler
 	plan *reconcile.Plan

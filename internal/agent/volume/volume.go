@@ -130,7 +130,7 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 	case have.use == unused && v.GetRemoving() && v.GetAttachment().GetServerId() == serverID:
 		return stepClearAttachment, ""
 	case have.use == forMaintenance && want.use == forConnection:
-		return stepNone, "" // The catalog does not distinguish the two, because neither is for a machine.
+		return stepNone, "" // The attachment is reused: the catalog records both kinds alike, as attachments without a machine.
 	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused && !releasedByGuest(st, v.GetMeta().GetId(), have.machineID, guests):
 		return stepNone, "" // The guest must be killed first.
 	case have.use != unused && !adoptsStandby(have, want) && (want.use != have.use || want.machineID != have.machineID):
@@ -185,7 +185,7 @@ func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, 
 		return fmt.Sprintf("volume %s is attached on server %s for machine %s", name, other, m.GetMeta().GetName())
 	}
 	if isPreemptible(st, v) {
-		return "" // The other server yields to a user, and nothing else has a reason to wait for it.
+		return "" // The other server releases a maintenance attachment when a user asks for the volume, so it does not block the attach.
 	}
 	return fmt.Sprintf("volume %s is attached on server %s, by `argon volume connect`, an export or an import", name, other)
 }
@@ -198,9 +198,10 @@ func isPreemptible(st *catalog.State, v *argonv1.Volume) bool {
 }
 
 // shouldMaintain reports whether this server should attach an unused volume because it was left
-// unclean or has work for a primary. Only one server does: the one that has it attached, or else
-// the live server with the lowest-numbered in-sync replica. A maintenance attachment lasts at least
-// until it is ready, because it has learned nothing before then and would have to start over.
+// unclean or has work for a primary. Only one server maintains a volume: the server that has it
+// attached, or else the live server with the lowest-numbered in-sync replica. A maintenance
+// attachment is kept at least until it is ready, because detaching earlier would discard its
+// progress.
 func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
 	if v.GetRemoving() || inUse(st, v) || seen.yielded {
 		return false
@@ -219,10 +220,11 @@ func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen 
 	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && maintenanceServer(st, v) == serverID
 }
 
-// waitsAfterRestore reports whether an idle volume stays detached although it is unclean. After a catalog
-// restore the first replica to be reachable may be stale, and attaching would make it the source before the
-// operator can promote another. A replica that is surplus, or whose server was removed, ends the wait: it
-// can leave the in-sync set only through an attachment.
+// waitsAfterRestore reports whether an idle volume stays detached although it is unclean. After a
+// catalog restore, the first replica to become reachable may be stale, and attaching would make
+// that replica the resync source before the operator can promote another. The volume does not wait
+// if it has a surplus replica or a replica on a removed server, because such a replica can leave
+// the in-sync set only while the volume is attached.
 func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
 	removed := func(r *argonv1.Replica) bool { return !st.Servers.Has(r.GetServerId()) }
 	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), removed)

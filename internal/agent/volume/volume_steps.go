@@ -325,9 +325,9 @@ func (p *Pass) reportVolume(id string, local *volume) {
 	}})
 }
 
-// planConnected keeps the record's Connected flag up to date, which blocks operations that a
-// connected user would not expect. A volume that is being rolled back cannot be marked connected
-// until the rollback is done.
+// planConnected keeps the Connected flag in the volume's record up to date. The flag blocks
+// operations that a connected user would not expect. A volume that is being rolled back cannot be
+// marked connected until the rollback is done.
 func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 	rc, at := p.rc, v.GetAttachment()
 	want := local.connections > 0

@@ -10,8 +10,8 @@ import (
 
 var errBacklogFull = errors.New("too much unread data on the link between a bus and its server")
 
-// backlog is a buffer with a size limit between a nats-server and a slower reader. A nats-server
-// buffers without limit for a leaf node connection, so its output must be read at once.
+// backlog is a bounded buffer between a nats-server and a slower reader. A nats-server buffers
+// without limit for a leaf node connection, so its output must be read immediately.
 type backlog struct {
 	limit int
 
@@ -28,8 +28,8 @@ func newBacklog(limit int) *backlog {
 	return b
 }
 
-// fill reads from src until that fails or the limit is exceeded. It then discards the unread data,
-// and returns the error that Read returns from then on.
+// fill reads from src until a read fails or the limit is exceeded. It then discards the unread data
+// and returns the error. All later calls to Read return the same error.
 func (b *backlog) fill(src io.Reader) error {
 	for buf := make([]byte, relayBuffer); ; {
 		n, err := src.Read(buf)
@@ -49,7 +49,7 @@ func (b *backlog) fill(src io.Reader) error {
 	}
 }
 
-// Read implements io.Reader for one goroutine.
+// Read implements io.Reader. Only one goroutine may call it.
 func (b *backlog) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

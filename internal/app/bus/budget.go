@@ -39,7 +39,7 @@ type budget struct {
 	idBytes int
 }
 
-// idBatch is the memory of the message IDs that a stream received between two times.
+// idBatch records the memory used by the message IDs that a stream received between first and last.
 type idBatch struct {
 	first, last time.Time
 	bytes       int
@@ -72,7 +72,9 @@ func (a *budget) measure(now time.Time) {
 	if a.exceeded == nil {
 		a.bus.Log.Warn("app exceeded its quota; rejecting messages", "account", a.name, "reason", exceeded)
 	}
-	// Mirrors and sources do not pass the gate. A reload resets the limit, so it is set each time.
+	// Writes by stream mirrors and sources bypass the account's gate, so they are stopped with
+	// JetStream's storage limit. Reloading the server options resets that limit, so it is set at
+	// every measurement.
 	if err := a.allowWrites(exceeded == nil); err != nil {
 		a.bus.Log.Warn("failed to change the storage limit of an app", "account", a.name, "err", err)
 		if exceeded == nil {
@@ -96,7 +98,8 @@ func (a *budget) allowWrites(allow bool) error {
 	if !allow {
 		return set(0)
 	}
-	// JetStream reserves a limit, which fails if the space is taken by now. checkStored still applies.
+	// JetStream reserves disk space for a limit, which fails if that space is no longer free. In
+	// that case the account gets no limit, and checkStored alone enforces the quota.
 	if a.bus.Limit > 0 && set(a.bus.Limit) == nil {
 		return nil
 	}

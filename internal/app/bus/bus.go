@@ -67,7 +67,8 @@ type bus struct {
 	capacity int64
 	nats     *server.Server
 	quota    quota
-	// gates is where the nats-server connects in order to reach Link.
+	// gates accepts the nats-server's leaf node connections. Each is relayed to Link by a gate,
+	// which enforces the account's limits.
 	gates net.Listener
 	// budgets maps the key of each account that has been linked to its *budget.
 	budgets sync.Map
@@ -108,8 +109,8 @@ func Run(ctx context.Context, o Options) error {
 	return nil
 }
 
-// guard checks the definitions of streams and consumers until ctx ends. While it is
-// disconnected, none are accepted.
+// guard validates stream and consumer definitions until ctx is done, reconnecting to the
+// nats-server as needed. No definition is accepted while it is disconnected.
 func (b *bus) guard(ctx context.Context, ready func()) {
 	g := &guard{nats: b.nats, quota: b.quota, inFlight: map[string]forwarded{}}
 	for ctx.Err() == nil {
@@ -175,7 +176,8 @@ func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort,
 		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts, SystemAccount: b.system,
 		JetStream: true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.capacity, SyncAlways: true,
-		// A gate keeps clients below this limit. It applies to messages that the bus sends to its own streams.
+		// The gates keep client traffic below this limit, so it only affects messages that the bus
+		// sends to its own streams.
 		StreamMaxBufferedSize: 2 * maxQueuedBytes,
 		MaxPending:            maxBatchBytes, // also the default size of a batched direct get
 		LeafNode:              server.LeafNodeOpts{ReconnectInterval: reconnectInterval, Remotes: links},

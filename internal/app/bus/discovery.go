@@ -19,8 +19,8 @@ const (
 )
 
 // register publishes this server's mesh address and returns the addresses of the other servers,
-// which the nats-server dials until they answer. Of any two servers, the later one to register
-// finds the earlier one, so the mesh is complete without a watch.
+// which the nats-server dials until they answer. For any pair of servers, whichever registers
+// second sees the first, so the mesh is complete without an etcd watch.
 func (m *Mesh) register(ctx context.Context, etcd *clientv3.Client) ([]*url.URL, error) {
 	own, at := serversPrefix+m.ServerID, net.JoinHostPort(m.Address, strconv.Itoa(Port))
 	if _, err := etcd.Put(ctx, own, at); err != nil {
@@ -39,8 +39,8 @@ func (m *Mesh) register(ctx context.Context, etcd *clientv3.Client) ([]*url.URL,
 	return others, nil
 }
 
-// deregister removes this server's mesh address. A failure only causes servers that start later to
-// dial it in vain.
+// deregister removes this server's mesh address. A failure is harmless: servers that start later
+// merely dial a stale address.
 func (m *Mesh) deregister(etcd *clientv3.Client) {
 	ctx, cancel := context.WithTimeout(context.Background(), deregisterTimeout)
 	defer cancel()

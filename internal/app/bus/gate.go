@@ -26,17 +26,19 @@ const (
 	maxSubjectBytes = 256
 	// maxQueuedBytes limits the input that JetStream has received and not yet processed.
 	maxQueuedBytes = 16 << 20
-	// minMessageCost is what a small message counts toward maxQueuedBytes. It limits the number of
-	// writes that a gate waits for.
+	// minMessageCost is the least that a message counts toward maxQueuedBytes. It limits the number
+	// of queued writes that a gate must wait for.
 	minMessageCost = 8 << 10
 	// maxBatchBytes limits the response to a batched direct get.
 	maxBatchBytes = 32 << 20
-	// maxInputBacklog limits the input that waits on the bus's server while a gate is closed.
+	// maxInputBacklog limits the input that the mesh buffers for a bus while the bus's gate is not
+	// reading.
 	maxInputBacklog = 128 << 20
-	// maxOutputBacklog limits the output that the bus's server has not yet read. It is larger than
+	// maxOutputBacklog limits the bus's output that the mesh has not yet read. It is larger than
 	// JetStream's flow control window of 32 MiB.
 	maxOutputBacklog = 48 << 20
-	// outputCheckBytes is the output after which the deliveries that JetStream has queued are measured.
+	// outputCheckBytes is how much output a gate relays between checks of JetStream's delivery
+	// queues.
 	outputCheckBytes = 2 << 20
 )
 
@@ -47,11 +49,13 @@ var drainPauses = backoff.Exponential{Initial: 200 * time.Microsecond, Max: 20 *
 type gate struct {
 	bus     *bus
 	account *budget
-	// local is the connection to the bus's nats-server, and remote to the server. Each write is a whole frame.
+	// local is the connection to the bus's nats-server, and remote is the connection to the mesh.
+	// Each write is a whole frame.
 	local, remote net.Conn
 	// queued is the cost of the input since JetStream's queues were last empty.
 	queued int
-	// pings counts the PINGs sent to local, and pongs its answers. ponged signals an answer.
+	// pings counts the PINGs sent to local, and pongs counts the replies. ponged signals each
+	// reply.
 	pings  int64
 	pongs  atomic.Int64
 	ponged chan struct{}
@@ -132,7 +136,8 @@ func (g *gate) copyOutput(output *bufio.Reader) error {
 			return err
 		}
 		if frames, size = frames+1, size+len(f.raw); size >= outputCheckBytes {
-			// Consumers do not wait for the link. They stop when it closes, for lack of subscribers.
+			// JetStream consumers keep queuing deliveries when the link is slow. Closing the link
+			// removes their subscribers, which stops them.
 			if queuedOutput(g.bus.nats, g.account.key)*(size/frames) > g.bus.quota.outputBytes {
 				return errBacklogFull
 			}

@@ -28,7 +28,7 @@ const (
 )
 
 const (
-	// maxInFlight limits the unanswered definitions of one account.
+	// maxInFlight limits one account's unanswered requests to define a stream or consumer.
 	maxInFlight = 512
 	// responseTimeout is the time after which an unanswered request is forgotten.
 	responseTimeout = time.Minute
@@ -52,8 +52,9 @@ func (a guardAuth) Check(c server.ClientAuthentication) bool {
 	return true
 }
 
-// guard checks definitions before JetStream sees them. It uses no client library because it must
-// forward headers unchanged: they name the account, and another parser could read them differently.
+// guard checks stream and consumer definitions before JetStream sees them. It uses no client
+// library because it must forward headers unchanged: the headers name the account, and another
+// parser could read them differently.
 type guard struct {
 	nats  *server.Server
 	quota quota

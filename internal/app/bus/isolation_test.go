@@ -45,7 +45,7 @@ func dialRaw(t *testing.T, socket string) rawClient {
 
 // exchange sends text and a PING. It returns the output up to the PONG, and whether the PONG came.
 func (c rawClient) exchange(text string) (output string, open bool) {
-	_, _ = io.WriteString(c, text+"PING\r\n") // a closed connection shows below
+	_, _ = io.WriteString(c, text+"PING\r\n") // the read below detects a closed connection
 	for {
 		line, err := c.input.ReadString('\n')
 		if output += line; err != nil || line == "PONG\r\n" {

@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// The nats-server runs inside the daemon, so a container's memory limit does not cover it.
-// These limits do (docs/decisions/0069).
+// The nats-server runs inside the daemon, so a container's memory limit does not cover it. These
+// limits bound the memory that a container can make the nats-server use (docs/decisions/0069).
 const (
 	// MaxConnections is the number of NATS connections that one container may have open.
 	MaxConnections = 16
@@ -21,7 +21,7 @@ const (
 	maxSubjectTokens = 32
 	// maxPendingBytes is the unread data at which a connection is closed as a slow consumer.
 	maxPendingBytes = 8 << 20
-	// recountBytes is the input from a container after which its subscriptions are recounted.
+	// recountBytes is how much input a container may send between two counts of its subscriptions.
 	recountBytes = 32 << 10
 )
 
@@ -30,7 +30,7 @@ var (
 	errTooManySubscriptions = fmt.Errorf("more than %d subscriptions in one container", MaxSubscriptions)
 )
 
-// usage is the resources that one container holds.
+// usage tracks the NATS resources that one container holds.
 type usage struct {
 	// connections is guarded by usageTable.mu.
 	connections int

@@ -35,7 +35,8 @@ const (
 	startTimeout = 10 * time.Second
 	// relayBuffer is the read buffer of a connection, and the maximum length of its CONNECT line.
 	relayBuffer = 32 << 10
-	// acceptPause follows a failed Accept. warnInterval limits warnings that clients can provoke.
+	// acceptPause is the delay after a failed Accept. warnInterval is the minimum interval between
+	// warnings that clients can trigger.
 	acceptPause, warnInterval = 100 * time.Millisecond, time.Minute
 )
 
@@ -75,7 +76,7 @@ type Mesh struct {
 	// options are the options that nats was started with.
 	options *server.Options
 	etcd    *clientv3.Client
-	// stopRoutes closes Port.
+	// stopRoutes closes the listener on Port and the connections that it accepted.
 	stopRoutes func()
 }
 

@@ -44,7 +44,7 @@ type quota struct {
 // quotaFor returns the quota on a bus with the given Go memory limit.
 func quotaFor(memory, storageBytes int64) quota {
 	units := 1
-	if memory != math.MaxInt64 { // no limit is set
+	if memory != math.MaxInt64 { // MaxInt64 means that no limit is set
 		units = max(1, int(memory/memoryUnit))
 	}
 	return quota{units * streamsPerUnit, units * consumersPerUnit, units * subjectsPerUnit, units * idBytesPerUnit, units * outputBytesPerUnit, uint64(storageBytes)}

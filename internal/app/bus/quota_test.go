@@ -96,7 +96,7 @@ func TestDefinitionLimits(t *testing.T) {
 			return fmt.Sprint("STREAM.CREATE.N", i), fmt.Sprintf(`{"name":"N%d"}`, i)
 		}
 		n := 1 + burst(t, 70, stream)
-		for i := 100; n < 64; i, n = i+1, n+1 { // a burst may be refused slightly early
+		for i := 100; n < 64; i, n = i+1, n+1 { // in a burst, requests may be refused just below the limit
 			api, body := stream(i)
 			expect(t, p, api, body, accepted)
 		}

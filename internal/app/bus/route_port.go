@@ -85,9 +85,10 @@ type routeConn struct {
 	certified atomic.Bool
 }
 
-// Write ends the connection's pending state. crypto/tls checks a certificate before the proof that
-// the peer has its key. The nats-server's next output follows that proof, or is an alert before it
-// closes the connection.
+// Write marks the connection as authenticated on the first write after its certificate was
+// accepted. Accepting the certificate is not enough, because crypto/tls checks it before the peer
+// proves that it has the private key. The nats-server's next write either follows that proof, or is
+// a TLS alert after which it closes the connection.
 func (c *routeConn) Write(p []byte) (int, error) {
 	if c.certified.CompareAndSwap(true, false) {
 		c.Authenticated()

@@ -68,7 +68,8 @@ func TestWritableLayerIsLimited(t *testing.T) {
 	})
 }
 
-// Each user stops at the limit, and several users together stop at the cgroup's limit.
+// TestProcessesAreLimited checks that each user in a container can start at most PidsLimit
+// processes, and that the cgroup limits all users together.
 func TestProcessesAreLimited(t *testing.T) {
 	h := newHost(t)
 	s := shell("sleep 3600")
@@ -91,7 +92,8 @@ func TestProcessesAreLimited(t *testing.T) {
 	}
 }
 
-// The kernel has one pool of pseudo-terminals for all containers.
+// TestTerminalsAreLimited checks that a container's pseudo-terminals are limited, because all
+// containers share one kernel pool.
 func TestTerminalsAreLimited(t *testing.T) {
 	h := newHost(t)
 	wait(t, h.run(t, shell("busybox grep devpts /proc/mounts")))

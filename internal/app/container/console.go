@@ -41,8 +41,8 @@ func (o *output) openConsole(terminal *os.File) (*console, error) {
 // watcherTimeout is how long an attached client may block the main process's output.
 const watcherTimeout = time.Second
 
-// Write implements io.Writer by copying output to all attached clients. A client that does not read
-// it is disconnected.
+// Write implements io.Writer by copying output to all attached clients. A client that blocks for
+// watcherTimeout is disconnected.
 func (s *console) Write(data []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -172,8 +172,8 @@ func (c *Container) receive(ctx context.Context, l link.Conn) (response, []*os.F
 	return a, files, nil
 }
 
-// connError explains a broken connection to the shim. The usual cause is that the container has
-// exited.
+// connError returns the error for a broken connection to the shim. The usual cause is that the
+// container has exited, so connError waits for that first.
 func (c *Container) connError(ctx context.Context, err error) error {
 	select {
 	case <-c.done:

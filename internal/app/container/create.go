@@ -64,7 +64,7 @@ func (k *shimState) create(dir string, o ShimConfig) (*setupHelper, error) {
 		return nil, err
 	}
 	cmd := exec.Command(o.SetupCommand[0], o.SetupCommand[1:]...)
-	cmd.Stderr, cmd.ExtraFiles = k.log, []*os.File{theirs} // SetupFD
+	cmd.Stderr, cmd.ExtraFiles = k.log, []*os.File{theirs} // the child receives this file as descriptor SetupFD
 	err = cmd.Start()
 	_ = theirs.Close()
 	if err != nil {
@@ -72,7 +72,7 @@ func (k *shimState) create(dir string, o ShimConfig) (*setupHelper, error) {
 	}
 	u := &setupHelper{conn: conn, exited: make(chan struct{})}
 	failed := make(chan error, 1)
-	go func() { // returns when the helper exits, which close ensures
+	go func() { // This goroutine ends when the helper exits, which setupHelper.close ensures.
 		failed <- cmd.Wait()
 		close(u.exited)
 	}()

@@ -20,7 +20,7 @@ type Options struct {
 	// Shim is the command that calls [RunShim], with any arguments that precede those of RunShim,
 	// as returned by helpers.Shim.
 	Shim []string
-	// Setup is the corresponding command that calls setup.Run.
+	// Setup is the command that calls setup.Run, in the same form as Shim.
 	Setup []string
 	// Dir returns a container's directory. All such directories share one parent, and must be
 	// readable only by root.
@@ -75,7 +75,7 @@ func (e *Engine) Create(ctx context.Context, s Spec) (*Container, error) {
 	if err == nil {
 		_, err = c.Status(ctx)
 	}
-	if err == ErrEnded { // not errors.Is: an error that gives the cause is kept
+	if err == ErrEnded { // Compare with ==, not errors.Is, so that a startError that already gives the cause is kept.
 		err = errKilledEarly
 	}
 	if err != nil {
@@ -106,7 +106,7 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 		return nil, err
 	}
 	if running != nil {
-		return nil, proc.ErrExists // the directory belongs to the running container
+		return nil, proc.ErrExists // leave the directory alone, because the running container uses it
 	}
 	dir := e.opts.Dir(s.ID)
 	if err := os.MkdirAll(dir, 0o700); err != nil {

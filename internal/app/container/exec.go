@@ -137,7 +137,8 @@ func copyOutput(from *os.File, to io.Writer) {
 // errNoTerminal indicates that the shim did not send the requested terminal.
 var errNoTerminal = errors.New("no terminal was allocated for the process")
 
-// terminal connects the command's terminal, and the file from which its output is read.
+// terminal connects the caller's streams to a terminal. Input and window size changes go to
+// terminal, and output is read from outputFile.
 func (p *execStreams) terminal(terminal, prints *os.File) error {
 	defer link.CloseAll([]*os.File{terminal, prints})
 	in, err := pollable(terminal)

@@ -11,9 +11,10 @@ const (
 	DefaultLayerBytes = 1 << 30
 	// DefaultPidsLimit is the default limit on a container's processes and threads.
 	DefaultPidsLimit = 2048
-	// helperTasks is added to the cgroup's limit for the threads of the shim, the setup helper and
-	// runc, and volumeTasks for each process that may serve a mount. With cgroup v1 they share the
-	// container's pids cgroup.
+	// helperTasks and volumeTasks are added to the cgroup's pids limit. helperTasks covers the
+	// threads of the shim, the setup helper and runc. volumeTasks is added once for each mount, for
+	// the process that may serve it. With cgroup v1, all these processes share the container's pids
+	// cgroup.
 	helperTasks, volumeTasks = 64, 32
 )
 
@@ -23,9 +24,10 @@ func (s *Spec) setDefaults() {
 	s.PidsLimit = cmp.Or(s.PidsLimit, DefaultPidsLimit)
 }
 
-// cgroupLimits returns the limits of the shim's cgroup. RLIMIT_NPROC stops each of the container's
-// users at PidsLimit, which leaves the helpers able to start threads during an ordinary fork bomb.
-// The cgroup also stops a container that uses many user IDs.
+// cgroupLimits returns the limits of the shim's cgroup. RLIMIT_NPROC limits each of the container's
+// users to PidsLimit processes, which is below the cgroup's limit, so the helpers can still start
+// threads during an ordinary fork bomb. The cgroup's limit stops a container that forks under many
+// user IDs.
 func (s *Spec) cgroupLimits() cgroup.Limits {
 	l := s.Limits
 	l.Pids = s.PidsLimit + helperTasks + volumeTasks*uint32(len(s.Mounts))

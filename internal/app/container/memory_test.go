@@ -51,7 +51,8 @@ func TestVolumeUnderMemoryPressure(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Check the cgroups before the first write: the deadlock would outlive the test.
+	// Check the cgroups before the first write. If they are wrong, the write causes a deadlock that
+	// outlives the test.
 	shimPID := fmt.Sprint(c.PID())
 	limited, helpers := memoryCgroup(t, shimPID), 0
 	for _, pid := range descendants(shimPID) {

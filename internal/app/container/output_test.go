@@ -13,7 +13,7 @@ import (
 // Lines that could not be written are counted, and the gap is marked in the log.
 func TestLostLines(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
-	if err := os.WriteFile(dir, nil, 0o600); err != nil { // blocks the log directory
+	if err := os.WriteFile(dir, nil, 0o600); err != nil { // a file at this path prevents the log directory from being created
 		t.Fatal(err)
 	}
 	o := newOutput(dir)

@@ -40,7 +40,7 @@ type Spec struct {
 	// Files nor Env is ever written to disk. If there is no /etc/hosts, a default one defines
 	// localhost.
 	Files []File `json:"files,omitempty"`
-	// Relays serve programs that cannot use unix sockets.
+	// Relays forward TCP ports to unix sockets, for programs that cannot use unix sockets directly.
 	Relays []Relay `json:"relays,omitempty"`
 	// Limits apply to all processes in the container combined.
 	Limits cgroup.Limits `json:"limits,omitzero"`

@@ -36,7 +36,8 @@ type Options struct {
 
 // Service describes the cluster services of one guest.
 type Service struct {
-	// Dir is mounted read-only at Path, because the daemon and the shim use it as root.
+	// Dir is the host directory that is mounted at Path in the container. The mount is read-only,
+	// because the daemon and the shim access the directory as root.
 	Dir, Path string
 	// Mounts are additional mounts for the guest.
 	Mounts      []container.Mount

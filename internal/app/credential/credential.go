@@ -28,7 +28,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
-// The files that an instance finds. Only the certificate changes on renewal.
+// Names of the files in an instance's certificate directory. Only the certificate changes on
+// renewal.
 const (
 	CAFile          = "ca.pem"
 	CertificateFile = "cert.pem"
@@ -130,7 +131,7 @@ func (a *CA) Sign(o Owner, publicKey []byte, now time.Time) (Signed, error) {
 	return Signed{Certificate: der, CA: a.cert.Raw}, nil
 }
 
-// Renew is RenewWith on a server that has the CA.
+// Renew calls RenewWith and signs the certificate locally with this CA.
 func (a *CA) Renew(dir string, o Owner, now time.Time) (next time.Time, err error) {
 	return RenewWith(dir, now, func(publicKey []byte) (Signed, error) { return a.Sign(o, publicKey, now) })
 }

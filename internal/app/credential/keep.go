@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// failuresPerWarning is the number of consecutive failures between two warnings: about an hour's
-// worth.
+// failuresPerWarning is the number of consecutive renewal failures between two warnings. That many
+// retries take about an hour.
 const failuresPerWarning = 60
 
 // Keep keeps the certificate in dir valid. renew replaces the certificate and returns the time of

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// A container that an earlier version started can still plant links in its directory.
+// A container started by an earlier version can still create symlinks in its certificate directory.
+// Renewal must not follow them.
 func TestRenewIgnoresPlantedLinks(t *testing.T) {
 	ca, err := Derive(bytes.Repeat([]byte{1}, 32), "cluster")
 	if err != nil {

@@ -10,11 +10,12 @@ import (
 )
 
 // maxElements limits the messages and list elements of a request, because MaxInputBytes alone does
-// not bound its decoded size. It allows for the voters' limit on a transaction's operations.
+// not bound its decoded size. It is high enough for a transaction with the most operations that the
+// app etcd accepts.
 const maxElements protolimit.Elements = 1536
 
-// boundedJSON applies maxElements to the gateway. Keys and values are in base64, so they
-// contain neither braces nor commas.
+// boundedJSON applies maxElements to requests to the JSON gateway. Keys and values are in base64,
+// so they contain no braces or commas that would be counted as elements.
 type boundedJSON struct{ runtime.Marshaler }
 
 func (m boundedJSON) NewDecoder(r io.Reader) runtime.Decoder {

@@ -35,7 +35,8 @@ func newEtcd(space *appetcd.Space, client *clientv3.Client) http.Handler {
 // memberID is the ID of the only etcd member that an app sees.
 const memberID = 1
 
-// onlyMember reports this socket as the only member to clients that discover endpoints.
+// singleMemberServer reports this socket as the only etcd member to clients that discover
+// endpoints.
 type onlyMember struct {
 	etcdserverpb.UnimplementedClusterServer
 	client *clientv3.Client
@@ -52,7 +53,8 @@ func (o onlyMember) MemberList(ctx context.Context, _ *etcdserverpb.MemberListRe
 	}}, nil
 }
 
-// onlyStatus implements only the Status call of etcd's maintenance service, for health checks.
+// statusOnlyServer implements only the Status call of etcd's maintenance service, for health
+// checks.
 type onlyStatus struct {
 	etcdserverpb.UnimplementedMaintenanceServer
 	client *clientv3.Client

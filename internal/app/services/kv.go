@@ -221,7 +221,8 @@ func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end
 	}
 }
 
-// writeEntries writes one line for each key. All keys count as unread until the last is written.
+// writeEntries writes one line for each key. The size of all keys counts toward the container's
+// backlog of unread output until the last key is written.
 func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue) error {
 	var size int64
 	for _, kv := range kvs {

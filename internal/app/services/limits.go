@@ -20,12 +20,14 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// The socket is served by the daemon, so a container's memory limit does not cover its requests.
-// These limits, and those in internal/cluster/appetcd, do (docs/decisions/0069).
+// The daemon serves the socket, so a container's memory limit does not cover its requests. These
+// limits, and those in internal/cluster/appetcd, bound the daemon's memory instead
+// (docs/decisions/0069).
 const (
 	// MaxConnections is the number of connections that one container may have open.
 	MaxConnections = 256
-	// MaxRequests is the number of requests in progress, including held locks and watch streams.
+	// MaxRequests limits one container's requests in progress, including held locks and watch
+	// streams.
 	MaxRequests = 512
 	// MaxMessageBytes limits one request to etcd's API, in gRPC or JSON.
 	MaxMessageBytes = 2 << 20
@@ -35,9 +37,10 @@ const (
 	maxHeaderBytes = 16 << 10
 	// receiveWindow is the data that HTTP/2 buffers for each connection.
 	receiveWindow = 128 << 10
-	// maxRejections is the number of 429 responses being written. Further requests are reset.
+	// maxRejections limits the 429 responses that are being written at once. Further requests are
+	// reset.
 	maxRejections = 64
-	// grpcFrameHeader precedes each gRPC message.
+	// grpcFrameHeader is the size in bytes of the header that precedes each gRPC message.
 	grpcFrameHeader = 5
 	acceptPause     = 100 * time.Millisecond
 )
@@ -101,7 +104,7 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer body.finish()
 	r = r.WithContext(context.WithValue(r.Context(), bodyKey{}, body))
 	switch encoding := r.Header.Get("Grpc-Encoding"); {
-	case encoding != "" && encoding != "identity": // the budget counts bytes as they arrive
+	case encoding != "" && encoding != "identity": // MaxInputBytes counts bytes as received, so compression would bypass it
 		l.reject(w, r, errCompressed)
 	case isGRPC(r): // the server limits each message
 		r.Body = body
@@ -138,8 +141,9 @@ func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p httpError) {
 // bodyKey is the context key of a request's meteredBody.
 type bodyKey struct{}
 
-// meteredBody charges what is read from a request body to the container until the request ends.
-// That also bounds gRPC, which reads ahead without flow control when it runs under net/http.
+// meteredBody counts the bytes read from a request body toward the container's MaxInputBytes until
+// the request ends. That also bounds gRPC, which reads ahead without flow control when it runs
+// under net/http.
 type meteredBody struct {
 	io.ReadCloser
 	input *appetcd.Gauge
@@ -163,7 +167,7 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// release returns up to n charged bytes to the container.
+// release stops counting up to n bytes toward MaxInputBytes.
 func (b *meteredBody) release(n int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -179,8 +183,8 @@ func (b *meteredBody) finish() {
 	b.release(MaxInputBytes)
 }
 
-// releaseMessages is a gRPC interceptor that releases each message of a client stream once it has
-// been received, so that a long-lived stream does not use up the budget.
+// releaseMessages is a gRPC interceptor that stops counting each message of a client stream once
+// the message has been received, so that a long-lived stream does not reach MaxInputBytes.
 func releaseMessages(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	body, ok := stream.Context().Value(bodyKey{}).(*meteredBody)
 	if !ok {
@@ -220,7 +224,8 @@ func (w backlogWriter) Write(p []byte) (int, error) {
 // Flush implements http.Flusher, which gRPC requires.
 func (w backlogWriter) Flush() { _ = w.FlushError() }
 
-// FlushError is what http.ResponseController prefers to Flush.
+// FlushError is like Flush but returns the error. http.ResponseController calls it instead of
+// Flush.
 func (w backlogWriter) FlushError() error {
 	return http.NewResponseController(w.ResponseWriter).Flush()
 }

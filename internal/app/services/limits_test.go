@@ -184,7 +184,8 @@ func testInputLimit(t *testing.T, s *socket) {
 		unfinished = append(unfinished, s.send(fmt.Sprintf("PUT /kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", size, make([]byte, size-1))))
 	}
 	put := func() int { code, _, _ := s.request("PUT", "/kv/b", strings.Repeat("x", 100)); return code }
-	// A probe in progress can be what rejects one of the uploads, so they are topped up.
+	// An upload can be rejected because the small PUT is in progress at the same time, so add
+	// uploads until the PUT itself is rejected.
 	eventually(t, "unfinished uploads use up the budget", func() bool {
 		if put() == http.StatusTooManyRequests {
 			return true
@@ -203,7 +204,7 @@ func testInputLimit(t *testing.T, s *socket) {
 
 func createWatch(stream etcdserverpb.Watch_WatchClient, key string) (*etcdserverpb.WatchResponse, error) {
 	create := &etcdserverpb.WatchCreateRequest{Key: []byte(key)}
-	_ = stream.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: create}}) // Recv has the error
+	_ = stream.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: create}}) // Recv reports a failed Send
 	return stream.Recv()
 }
 
@@ -214,7 +215,7 @@ func openWatchStream(t *testing.T, c *clientv3.Client) etcdserverpb.Watch_WatchC
 	return stream
 }
 
-// A stream may carry more than the budget over its lifetime.
+// A stream may carry more than MaxInputBytes over its lifetime.
 func testLongStream(t *testing.T, s *socket) {
 	stream := openWatchStream(t, s.etcd())
 	for range services.MaxInputBytes>>20 + 2 {

@@ -20,7 +20,8 @@ const (
 	lockPrefix   = "lock/"
 	leaderPrefix = "leader/"
 	// heartbeatInterval is how often a lock holder is sent an empty line. In a shell pipeline, curl
-	// exits only when it writes to a pipe that has no reader.
+	// notices that its reader has exited only when it writes. The heartbeat makes curl exit then,
+	// which releases the lock.
 	heartbeatInterval = time.Second
 )
 

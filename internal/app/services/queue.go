@@ -27,9 +27,9 @@ const (
 	// taskPageSize is the number of tasks listed at once. A worker picks at random among up to
 	// maxCandidates unclaimed tasks, so that workers do not all contend for the same one.
 	taskPageSize, maxCandidates = 256, 16
-	// smallResult is the size, in bytes, up to which a result uses no more space than its task did.
-	// Such a result is stored even if the app is over its quota; otherwise an overfull queue could
-	// never drain.
+	// smallResult is the size, in bytes, up to which a result uses no more space than the task that
+	// it replaces. Such a result is stored even if the app is over its quota; otherwise an overfull
+	// queue could never drain.
 	smallResult = 128
 )
 
@@ -45,8 +45,8 @@ func (q queue) task(id string) string     { return q.prefix + "task/" + id }
 func (q queue) claimKey(id string) string { return q.prefix + "sign/taker/" + id }
 func (q queue) result(id string) string   { return q.prefix + "result/" + id }
 
-// signalPrefix is the prefix that waiting workers watch. The added key under it is written with
-// each new task.
+// signalPrefix returns the key prefix that waiting workers watch. It contains the claim keys, and
+// the key "added", which is written with each new task.
 func (q queue) signalPrefix() string { return q.prefix + "sign/" }
 func (q queue) added() string        { return q.signalPrefix() + "added" }
 
@@ -135,7 +135,7 @@ func (d *backend) takeTask(w http.ResponseWriter, r *http.Request, q queue) erro
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
-	if _, err := readBody(w, r); err != nil { // see hold
+	if _, err := readBody(w, r); err != nil { // net/http detects a closed connection only after the body is read
 		return err
 	}
 	l, err := d.awaitSession(r.Context())

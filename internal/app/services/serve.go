@@ -20,8 +20,8 @@ const (
 	headerTimeout = 10 * time.Second
 	// closeTimeout bounds the wait for requests to finish after the instance has exited.
 	closeTimeout = 2 * time.Second
-	// maxStreams is the number of requests on one connection. It is above MaxRequests so that a
-	// client at the limit gets an error and does not wait for a free stream.
+	// maxStreams limits the concurrent requests on one HTTP/2 connection. It is above MaxRequests
+	// so that a client at the limit gets an error and does not wait for a free stream.
 	maxStreams = MaxRequests + maxRejections
 	// minFrameBytes is the smallest frame size that HTTP/2 allows a server to ask for.
 	minFrameBytes = 16 << 10
@@ -96,9 +96,9 @@ type service struct {
 // backend is an instance's connection to the app etcd, created on its first request.
 type backend struct {
 	*service
-	// keys is the client for the app's own keys. internal is for the keys that implement locks and
-	// queues, and ignores the storage quota. metered is for the same keys, for writes that use more
-	// space and are subject to the quota.
+	// keys is the client for the app's own keys. internal and metered are clients for the keys that
+	// implement locks and queues. internal ignores the app's storage quota. metered enforces the
+	// quota, and is used for writes that add data.
 	keys, internal, metered *clientv3.Client
 	etcd                    http.Handler
 	backlog                 *appetcd.Gauge

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// sessionTTL is the TTL of an instance's lease, and so the time until others notice that its
-	// server has failed.
+	// sessionTTL is the TTL of an instance's lease. It determines how soon the other instances
+	// notice that the instance's server has failed.
 	sessionTTL = 4 * time.Second
 	// renewInterval is the delay between renewals, and retryPause the delay after a failed one.
 	renewInterval = time.Second

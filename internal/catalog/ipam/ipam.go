@@ -85,8 +85,8 @@ func Free(p netip.Prefix, owner string, taken func(netip.Addr) bool) (netip.Addr
 	return a, nil
 }
 
-// FreeSubnet returns a subnet of within that overlaps none of others, or ErrExhausted if there is
-// none.
+// FreeSubnet returns a subnet with the given prefix length that is inside within and overlaps none
+// of others. It returns ErrExhausted if there is none.
 func FreeSubnet(within netip.Prefix, length int, others []netip.Prefix) (netip.Prefix, error) {
 	step := uint64(1) << (within.Addr().BitLen() - length)
 	for i := range uint64(1) << (length - within.Bits()) {

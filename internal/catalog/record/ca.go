@@ -41,10 +41,12 @@ func TrustsCAs(s *argonv1.Server, c *argonv1.Cluster) bool {
 	return slices.Equal(has, want)
 }
 
-// CARotationBlockers returns one line for each obstacle to the next step of a CA rotation. Servers
-// must trust the new CA before it issues any certificate, clients must have a new certificate
-// before servers present theirs, and finally the servers must have theirs. The result is empty if
-// the step can proceed or no rotation is in progress.
+// CARotationBlockers returns one line for each obstacle to the next step of a CA rotation. The
+// result is empty if the step can proceed or no rotation is in progress.
+//
+// A rotation has three requirements, in order. All servers must trust the new CA before it issues
+// any certificate. All clients must have a certificate from the new CA before servers switch to
+// theirs. Finally, all servers must have a certificate from the new CA.
 func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []string {
 	change := c.GetCaRotation()
 	if change == nil {

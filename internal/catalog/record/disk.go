@@ -105,8 +105,8 @@ func AcceptsReplicas(d *argonv1.Disk, want *argonv1.Storage) bool {
 	return DiskHealthy(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass())
 }
 
-// RoleLabel is a server label that a volume can require. Every server with the vote role counts as
-// having it with the value VoteRole, and no other server does.
+// RoleLabel is a built-in server label that a volume can require. Servers with the vote role
+// implicitly have the label with the value VoteRole, and other servers never have it.
 const RoleLabel, VoteRole = "argon.role", "vote"
 
 // MayHold reports whether a server has the labels that the storage requirements specify.

@@ -78,7 +78,8 @@ func EffectiveHardware(m *argonv1.Machine) *argonv1.Hardware {
 }
 
 // AsStarted returns the machine as its guest is currently running, without changes that are in
-// progress or pending a restart. A guest that receives its memory must have the same hardware.
+// progress or pending a restart. A new guest that takes over this guest's memory must have the same
+// hardware.
 func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m

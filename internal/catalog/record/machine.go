@@ -106,9 +106,9 @@ func DesiredHere(m *argonv1.Machine) argonv1.DesiredState {
 	return m.GetRun().GetDesired()
 }
 
-// NextGeneration returns the generation ID for a machine that resumes from a checkpoint. That is
-// fresh, an unused ID, unless the machine had no generation ID at the checkpoint, in which case its
-// saved memory knows no such device.
+// NextGeneration returns the generation ID for a machine that resumes from a checkpoint. It returns
+// fresh, which must be an unused ID. If the machine had no generation ID at the checkpoint, it
+// returns "", because the saved guest has no generation ID device.
 func NextGeneration(was *argonv1.Machine, fresh string) string {
 	if was.GetRun().GetGenerationId() == "" {
 		return ""

@@ -18,8 +18,8 @@ const (
 )
 
 // ProcessorModels returns the named CPU models that guests can use, with their levels. Unlike a
-// level, a model tells the guest which mitigations it does not need, but it runs only on CPUs from
-// the same vendor and of the same or a later generation.
+// level, a model tells the guest which CPU vulnerability mitigations it does not need. A model
+// works only on CPUs from the same vendor and of the same or a later generation.
 func ProcessorModels() map[string]argonv1.CpuLevel {
 	const v2, v3, v4 = argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3, argonv1.CpuLevel_CPU_LEVEL_V4
 	return map[string]argonv1.CpuLevel{

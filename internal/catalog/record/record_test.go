@@ -100,7 +100,7 @@ func TestFailCheckpoint(t *testing.T) {
 	}
 }
 
-// An attachment that ended uncleanly leaves replicas that may differ.
+// A volume whose last attachment did not end cleanly is not Clean, because its replicas may differ.
 func TestVolumePredicates(t *testing.T) {
 	v := &argonv1.Volume{Replicas: []*argonv1.Replica{
 		{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC},

@@ -72,5 +72,5 @@ func Crowding(zone string, others []string) (sum uint64) {
 }
 
 // ReportPause returns the minimum interval between two load reports from a server in a cluster of
-// the given size. It limits the cluster to 25 reports of each kind per second.
+// the given size. It limits the whole cluster to 25 reports of each kind per second.
 func ReportPause(servers int) time.Duration { return time.Duration(servers) * time.Second / 25 }

@@ -9,8 +9,9 @@ import (
 // hostName matches a DNS name that can be used in a URL. It does not match wildcards.
 var hostName = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?$`)
 
-// ValidAddress reports whether a server can have an address: a unicast IP address, or a host name
-// outside argon.internal. Names in that domain state a certificate's role.
+// ValidAddress reports whether address is a valid server address: a unicast IP address, or a host
+// name outside argon.internal. Names in that domain are reserved for identifying a certificate's
+// role.
 func ValidAddress(address string) bool {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		return ip.Zone() == "" && !ip.Unmap().IsUnspecified() && !ip.Unmap().IsMulticast()

@@ -41,8 +41,8 @@ func BeingRemoved(r *argonv1.Replica) bool {
 // never attached or its last attachment ended cleanly.
 func Clean(v *argonv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
 
-// RestoreGap is the least by which a catalog restore raises a volume's generation. It is more generations
-// than a volume uses between a backup and its restore.
+// RestoreGap is the minimum amount by which a catalog restore raises a volume's generation. It
+// exceeds the number of generations that a volume can use between a backup and its restore.
 const RestoreGap = 1 << 32
 
 // JustRestored reports whether an unclean volume's record comes from a restored catalog, and its replicas
@@ -59,8 +59,9 @@ func ScrubPending(v *argonv1.Volume) bool {
 // Growing reports whether a volume's desired size exceeds its current size.
 func Growing(v *argonv1.Volume) bool { return v.GetDesiredSizeBytes() > v.GetSizeBytes() }
 
-// Revocable reports whether a machine may take over an attachment that its primary does not release.
-// A confined server has no use for a volume other than machines and maintenance.
+// Revocable reports whether a machine may take over an attachment even if the primary does not
+// release it. That is the case if the primary is a confined server and the attachment is not for a
+// machine, because such a server otherwise needs a volume only for maintenance.
 func Revocable(a *argonv1.Attachment, primary *argonv1.Server) bool {
 	return a != nil && a.GetMachineId() == "" && Confined(primary)
 }

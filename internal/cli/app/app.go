@@ -278,7 +278,7 @@ type appWait struct {
 	flags          cliflag.Wait
 	begun, changed time.Time
 	lastProgress   string
-	// failing is when an instance was first seen in the failed state.
+	// failingSince is when an instance was first seen in the failed state.
 	failing time.Time
 }
 
@@ -327,8 +327,8 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	return false, fmt.Errorf("app %s: %s (see `argon app logs %s`)", w.name, why, w.name)
 }
 
-// fails reports whether an instance has been failing long enough for the failure to count as
-// permanent.
+// failedPermanently reports whether an instance has been failing long enough for the failure to
+// count as permanent.
 func (w *appWait) fails(v *argonv1.AppView, now time.Time) bool {
 	for _, m := range v.GetInstances() {
 		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && (!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
@@ -338,7 +338,7 @@ func (w *appWait) fails(v *argonv1.AppView, now time.Time) bool {
 			return now.Sub(w.failing) >= workload.FailureTimeout
 		}
 	}
-	return false // An instance that is being retried has not failed yet, but w.failing is kept.
+	return false // No instance has failed right now. Keep w.failingSince, because a retry may fail again.
 }
 
 func AtDesiredState(v *argonv1.AppView) bool {

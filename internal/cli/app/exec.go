@@ -50,7 +50,7 @@ are lost with it.`,
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name, req.Since = args[0], since.At(sess.Now())
 		if req.Since != nil && !cmd.Flags().Changed("lines") {
-			req.Lines = 0 // --since alone limits the output.
+			req.Lines = 0 // With --since and no --lines, show every line since that time.
 		}
 		return appLog(ctx, sess, c, req, *f)
 	})
@@ -64,7 +64,7 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 	return watch.Resumable[argonv1.ReadAppLogRequest, argonv1.ReadAppLogResponse]{
 		Open: c.Apps.ReadAppLog, Req: req, Finite: true,
 		Show: func(l *argonv1.ReadAppLogResponse) error {
-			if proto.Size(l) == 0 { // the bookmark
+			if proto.Size(l) == 0 { // skip the empty bookmark response
 				return nil
 			}
 			return printAppLine(sess, f, l)
@@ -74,7 +74,7 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 			if l.GetTime() != nil {
 				req.InstanceSince[l.GetInstance()] = timestamppb.New(l.GetTime().AsTime().Add(time.Nanosecond))
 			}
-			return proto.Size(l) == 0 // A server that sends no bookmark ignores InstanceSince.
+			return proto.Size(l) == 0 // Resume only after a bookmark: servers that send none ignore InstanceSince.
 		},
 	}.Run(ctx)
 }
@@ -200,7 +200,7 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 			}
 		}()
 	}
-	go forwardInput(typed, send) // A blocked terminal read ends only when the process exits.
+	go forwardInput(typed, send) // Not awaited, because a blocked terminal read ends only when the process exits.
 	for {
 		m, err := stream.Receive()
 		if err != nil {

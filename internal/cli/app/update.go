@@ -129,9 +129,9 @@ func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.
 	return resizes
 }
 
-// failedResizes returns a request for each volume that a --volume flag gives a size for, and whose
-// online resize to that size has failed. Repeating a failed command must not report success only
-// because the spec already has the size.
+// failedResizes returns a resize request for each volume whose online resize to the size given by
+// --volume has failed. This makes a repeated command retry the resize instead of reporting success
+// because the spec already has that size.
 func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
 	var resizes []*argonv1.ResizeVolumeRequest
 	volumes, _ := workload.ParseAppVolumes(volumeFlags) // the update has already parsed them

@@ -24,7 +24,7 @@ import (
 // deferred steps run last, because they may refer to app instances. It removes nothing.
 func Execute(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
 	var first, deferred []*argonv1.ApplyStep
-	for _, s := range plan.GetSteps() { // a failed import must come before any change
+	for _, s := range plan.GetSteps() { // import first, so that a failed import changes nothing
 		if err := importImage(ctx, sess, c, s); err != nil {
 			return fmt.Errorf("%s: %w", s.GetLocation(), err)
 		}
@@ -101,8 +101,8 @@ func confirmRemovals(ctx context.Context, sess *session.Session, removals []*arg
 	return confirm.Ask(ctx, sess, yes, []string{warning}, "prune")
 }
 
-// prune removes resources in order, and stops at the first failure. As rm does, it asks before
-// destroying snapshots, checkpoints or keys.
+// prune removes resources in order, and stops at the first failure. Like the rm commands, it asks
+// for confirmation before destroying snapshots, checkpoints or keys.
 func prune(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PruneRequest, removals []*argonv1.PruneStep, yes confirm.Flag) error {
 	for _, r := range removals {
 		req.Kind, req.Name, req.Revision = r.GetResource().GetKind(), r.GetResource().GetName(), r.GetRevision()

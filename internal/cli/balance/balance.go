@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// ReplicasFlag is the name of the default balance mode.
+// ReplicasFlag is the --balance value that selects the default rebalancing mode.
 const ReplicasFlag = "replicas"
 
 func balanceWord(b argonv1.Balance) string { return cmp.Or(record.FormatEnum(b), ReplicasFlag) }

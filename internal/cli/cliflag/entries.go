@@ -25,8 +25,9 @@ func AddEntries[T any](list, added []T, key func(T) string) []T {
 	return result
 }
 
-// RemoveEntries removes the entries that the values of a flag name. names returns the names of an
-// entry. A value that names no entry is an error.
+// RemoveEntries removes from list every entry that matches one of a flag's values. The names
+// function returns the strings by which an entry can be matched. A value that matches no entry is
+// an error.
 func RemoveEntries[T any](list *[]T, flag string, values []string, names func(T) []string) error {
 	before := slices.Clone(*list)
 	for _, value := range values {

@@ -28,7 +28,8 @@ func CheckReplicas(cmd *cobra.Command, n uint32) error {
 	return nil
 }
 
-// AddStorage adds the flags that constrain volume placement. *to stays nil unless one is given.
+// AddStorage adds the flags that constrain volume placement. *to stays nil unless one of the flags
+// is given.
 func AddStorage(cmd *cobra.Command, to **argonv1.Storage) {
 	storage := func() *argonv1.Storage {
 		*to = cmp.Or(*to, &argonv1.Storage{ServerLabels: map[string]string{}})

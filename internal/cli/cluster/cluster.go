@@ -206,7 +206,7 @@ func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
 	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("maximum concurrent rebalancing moves into or out of a zone; 0 means %d", record.DefaultLinkMoves))
 }
 
-// read builds a request from the flags for which has returns true.
+// read builds a SetClusterRequest from the flags that the predicate has selects.
 func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*argonv1.SetClusterRequest, error) {
 	set := &argonv1.Settings{}
 	mask := &fieldmaskpb.FieldMask{}

@@ -11,8 +11,8 @@ import (
 	"connectrpc.com/connect"
 )
 
-// TestCertificateErrors checks that a certificate of another cluster or a wrong clock does not
-// produce the advice to check whether the server is running.
+// TestCertificateErrors checks that TLS failures caused by another cluster's certificate or by
+// clock skew get their own advice, instead of the advice to check that the server is running.
 func TestCertificateErrors(t *testing.T) {
 	for want, err := range map[string]error{
 		"belong to different clusters": x509.UnknownAuthorityError{},

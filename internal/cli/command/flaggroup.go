@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// flagGroupsAnnotation is the command annotation that lists the titles of its flag groups, one
-// per line. The flag annotation of the same name holds the title of the flag's group.
+// flagGroupsAnnotation is an annotation key. On a command, its value lists the titles of the
+// command's flag groups, one per line. On a flag, its value is the title of the flag's group.
 const flagGroupsAnnotation = "argon-flag-groups"
 
 // A FlagGroup names the flags that the help lists under one heading.

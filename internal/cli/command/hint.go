@@ -9,18 +9,18 @@ import (
 
 // This file suggests argon's equivalents for commands and flags from other tools.
 
-// hint maps words from other tools to argon commands.
+// hint maps command names that other tools use to the argon commands to suggest instead.
 type hint struct {
 	words []string
-	// commands are paths relative to the command that received the word, or to the root. The first
-	// one that exists is suggested.
+	// commands are the candidate suggestions, as paths relative to the root or to the command that
+	// was given the unknown word. The first candidate that exists is suggested.
 	commands []string
 	// fallback is the advice to print if none of the commands exists.
 	fallback string
 }
 
-// verbs are looked up under the command that received the word, and then under `argon machine`,
-// which is what most users mean.
+// verbs holds the hints for unknown subcommands. A suggestion is looked up under the command that
+// was given the unknown word, and then under `argon machine`, which is what most users mean.
 var verbs = []hint{
 	{words: []string{"ps", "dir"}, commands: []string{"ls"}},
 	{words: []string{"info", "describe", "get", "inspect", "view", "dominfo"}, commands: []string{"show"}},
@@ -43,7 +43,7 @@ var verbs = []hint{
 	{words: []string{"uncordon", "enable"}, commands: []string{"server activate", "activate"}},
 }
 
-// nouns map to top-level commands.
+// nouns holds the hints for unknown top-level commands.
 var nouns = []hint{
 	{words: []string{"vms", "qm", "domain", "instance", "instances", "guest", "machines"}, commands: []string{"machine"}},
 	{words: []string{"apps", "program", "programs", "container", "containers", "service", "deployment"}, commands: []string{"app"}},
@@ -63,8 +63,8 @@ var nouns = []hint{
 	{words: []string{"daemon", "serve"}, commands: []string{"server"}},
 }
 
-// flagHints maps flags of other tools to argon flags. The first one that the command has is
-// suggested.
+// flagHints maps flags of other tools to argon flags. The first listed argon flag that the command
+// defines is suggested.
 var flagHints = []struct{ words, flags []string }{
 	{[]string{"json"}, []string{"output json"}},
 	{[]string{"yaml"}, []string{"output yaml"}},

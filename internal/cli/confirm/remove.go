@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// Remove calls remove. If the server refuses because other data would be lost, it lists
-// that data, has the operator confirm by typing the name, and calls remove again with exactly the
-// losses that were shown.
+// Remove calls remove. If the server refuses because other data would be lost, Remove lists that
+// data, asks the user to confirm by typing the name, and calls remove again with exactly the losses
+// that were shown.
 func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name string, remove func(accepted []string) error) error {
 	var accepted []string
 	for {

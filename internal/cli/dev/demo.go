@@ -71,8 +71,8 @@ type demo struct {
 	app     string
 
 	cluster *devcluster.Cluster
-	// home initially runs the machine and is killed. observer is another server, which receives all
-	// requests.
+	// home is the server that initially runs the machine and is later killed. observer is a
+	// surviving server, to which the demo sends all requests.
 	home, observer *devcluster.Server
 	api            *client.Client // client of observer
 	watch          *countWatch
@@ -157,7 +157,7 @@ the cluster is left running; try:
 }
 
 func (d *demo) up(ctx context.Context) (string, error) {
-	c, err := devcluster.Up(ctx, devcluster.Options{Servers: d.servers, Netns: devcluster.HasNetns()}) // Namespaces enable networks.
+	c, err := devcluster.Up(ctx, devcluster.Options{Servers: d.servers, Netns: devcluster.HasNetns()}) // Cluster networks need network namespaces.
 	if err != nil {
 		return "", err
 	}
@@ -265,8 +265,8 @@ func (d *demo) countAgain(ctx context.Context) (string, error) {
 	return fmt.Sprintf("it reported %d, %.2fs after the kill", again.Count, d.Now().Sub(d.killed).Seconds()), nil
 }
 
-// prove compares the highest count that the guest reported before the kill with the count that it
-// found on its disk after restarting.
+// verifyNoLostWrites compares the highest count that the guest reported before the kill with the
+// count that it found on its disk after restarting.
 func (d *demo) prove(ctx context.Context) (string, error) {
 	now, err := d.watch.until(ctx, func(r counter.Report) bool { return r.Boot != d.firstBoot })
 	if err != nil {

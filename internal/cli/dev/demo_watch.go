@@ -27,7 +27,7 @@ type countWatch struct {
 	newest   counter.Report
 	answers  int
 	err      error             // result of the last poll
-	highests map[string]uint64 // by boot
+	highests map[string]uint64 // highest reported count, by boot ID
 	changed  chan struct{}     // closed and replaced on each response
 }
 

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// With Options.Disk, each server's directory is a separate file system, backed by a file next to
-// it, so that its disk can be filled and its power can be cut.
+// diskPath returns the file that backs the server's file system. With Options.Disk, each server's
+// directory is a separate file system, so that tests can fill it or simulate a power loss.
 
 func (s *Server) diskPath() string { return s.Dir + ".disk" }
 
@@ -67,8 +67,8 @@ func mount(ctx context.Context, disk, dir string) error {
 	return command(ctx, "mount", "-o", "loop", disk, dir)
 }
 
-// unmount unmounts dir and waits until no loop device uses the disk file. A mount before that would
-// find the old file system instead of the file's contents.
+// unmount unmounts dir and waits until no loop device uses the disk file. Mounting the file again
+// any earlier would reuse the kernel's old file system state instead of reading the file.
 func unmount(ctx context.Context, disk, dir string) error {
 	if !mounted(dir) {
 		return nil
@@ -105,7 +105,8 @@ func mounted(path string) bool {
 }
 
 // ownDisk is the shell script that starts a server with its own disk in a private mount namespace.
-// It unmounts other servers' disks there, which could otherwise never be released.
+// The script unmounts the other servers' disks in that namespace, because the inherited mounts
+// would keep their loop devices busy forever.
 const ownDisk = `
 boot=$1 dir=$2
 shift 2
@@ -157,8 +158,8 @@ const (
 	noLogFlush   = 2
 )
 
-// dropUnsynced shuts the file system down, discarding all unsynced data including the journal's. It
-// cannot be read or written until it is mounted again.
+// dropUnsynced shuts the file system down and discards all unsynced data, including the unflushed
+// journal. The file system cannot be read or written until it is mounted again.
 func dropUnsynced(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {

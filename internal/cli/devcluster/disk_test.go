@@ -104,7 +104,8 @@ func TestPowerCut(t *testing.T) {
 	if after := bootWriter(t, cut); after == before || after == string(real) {
 		t.Errorf("boot id %q, before the cut %q, the kernel's own %q", after, before, real)
 	}
-	// Cut all servers at once, including servers that hold each other's mounts.
+	// Cutting power to all servers at once must work even if their mount namespaces refer to each
+	// other's disks.
 	if err := c.PowerCut(t.Context(), c.servers...); err != nil {
 		t.Fatal(err)
 	}

@@ -15,10 +15,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Each server's address in its namespace starts with netnsPrefix or netnsPrefix6. outsideAddress
-// and outsideAddress6 are the clients' addresses in the bridge's namespace. Clusters are isolated
-// from each other. LANAddress and LANAddress6 are the clients' addresses in a second network, on
-// the device LANDevice. Each server's LANBridge is connected to that network.
+// These constants define the addresses in a cluster's namespaces. All clusters can use the same
+// ones, because they are isolated from each other.
+//
+// In the main network, server addresses start with netnsPrefix or netnsPrefix6, and clients use
+// outsideAddress and outsideAddress6 in the bridge's namespace. In the second network, clients use
+// LANAddress and LANAddress6 on LANDevice, and each server is connected through its LANBridge.
 const (
 	netnsPrefix     = "10.90.0."
 	netnsPrefix6    = "fd90::"
@@ -30,16 +32,16 @@ const (
 	LANAddress6     = "fd91::254"
 	LANDevice       = "lan0"
 	LANBridge       = "br0"
-	// lanEnd is the name suffix of the outer end of a server's eth1.
+	// lanEnd is appended to a server's name to name the veth peer of its eth1.
 	lanEnd = "-lan"
 	// blackholeMAC is an unused MAC address. Packets sent to it are dropped silently, as on a
 	// broken path.
 	blackholeMAC = "02:00:00:00:00:00"
 )
 
-// network manages a cluster's namespaces. Each server has one, with its ends of two veth pairs
-// (eth0, eth1). Another namespace holds the bridges and the other ends, which are named after the
-// servers. Nothing is created in the host's namespace.
+// network manages a cluster's network namespaces. Each server has its own namespace with two veth
+// devices, eth0 and eth1. One more namespace holds the bridges and the veth peers, which are named
+// after the servers. Nothing is created in the host's namespace.
 type network struct{ id string }
 
 // outside returns the name of the namespace with the bridge.

@@ -118,10 +118,11 @@ func withDescendants(all []process) []process {
 	return slices.DeleteFunc(all, func(p process) bool { return !in[p.pid] })
 }
 
-// freeze stops the processes of the given parts, including any that they start in the meantime, and
-// returns them once all are stopped. A process in uninterruptible sleep (D) is signaled once and
-// not waited for: it will stop before it does anything else, and its disk may be served by a
-// stopped process.
+// freeze sends SIGSTOP to the processes of the given parts, including any that they start in the
+// meantime, and returns the processes once all have stopped.
+//
+// A process in uninterruptible sleep (state D) is signaled once and not waited for. It may be
+// blocked on a disk that a stopped process serves, and it will stop as soon as it wakes.
 func freeze(ctx context.Context, mark string, parts []Part) ([]process, error) {
 	signaled := map[int]bool{}
 	for {
@@ -193,9 +194,10 @@ func waitExited(ctx context.Context, p unix.PollFd) error {
 // supervisorHeadStart is how long the supervisor runs before the other processes are resumed.
 const supervisorHeadStart = 50 * time.Millisecond
 
-// thaw resumes all processes of a server, starting with the supervisor. A real host that wakes up
-// resumes them together, with the supervisor's timer already expired. Here each signal takes time,
-// and a guest could otherwise run while the supervisor is still stopped.
+// thaw resumes all processes of a server, starting with the supervisor. On a real host that wakes
+// from suspension, all processes resume together and the supervisor's timer has already expired.
+// Signals are sent one at a time, so without the head start a guest could run while the supervisor
+// is still stopped.
 func thaw(mark string) error {
 	found, err := processesOf(mark)
 	isSupervisor := func(p process) bool { return p.part == Supervisor }
@@ -219,8 +221,8 @@ func signal(p process, mark string, s unix.Signal) error {
 		return nil // The process is gone.
 	}
 	defer func() { _ = handle.Release() }()
-	// The handle refers to one specific process. The data read now belongs either to that process
-	// or to a successor, in which case the handle is dead.
+	// Check the process again now that the handle pins it. If the PID is reused after this point,
+	// the handle still refers to the exited process, so the signal cannot reach the new one.
 	if now, ok := readProcess(p.pid, mark); !ok || now.marked != p.marked {
 		return nil
 	}

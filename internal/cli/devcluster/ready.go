@@ -15,8 +15,8 @@ import (
 
 const (
 	statusPollInterval = 50 * time.Millisecond
-	// startTimeout is how long a server may take to open its socket, and readyTimeout is how long a
-	// cluster may take to become complete.
+	// startTimeout is how long a server may take to open its socket, and readyTimeout is how long
+	// WaitReady waits for the whole cluster.
 	startTimeout = 30 * time.Second
 	readyTimeout = 60 * time.Second
 )
@@ -87,7 +87,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 	})
 }
 
-// notReadyReason returns why a cluster of the given size is not complete yet, or "" if it is.
+// notReadyReason returns why a cluster of the given size is not ready yet, or "" if it is ready.
 func notReadyReason(s *argonv1.StatusResponse, servers int) string {
 	if s.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY {
 		return strings.TrimSpace("it is " + record.FormatEnum(s.GetState()) + " " + s.GetDetail())

@@ -90,7 +90,7 @@ func (s *Server) spawn() error {
 	s.exited = exited
 	s.mu.Unlock()
 	go func() {
-		_ = cmd.Wait() // The exit is reported by whatever caused it, or in the server's log.
+		_ = cmd.Wait() // The error is ignored: either this package killed the server, or the server's log has the reason.
 		close(exited)
 	}()
 	return nil
@@ -323,7 +323,7 @@ func (s *Server) join(ctx context.Context, address, token string) error {
 	return nil
 }
 
-// explain wraps err with the server's name and the path of its log.
+// wrapError wraps err with the server's name and the path of its log.
 func (s *Server) explain(what string, err error) error {
 	return fmt.Errorf("dev server %s: %s: %w (see %s)", s.Name, what, err, s.LogPath())
 }

@@ -86,7 +86,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// changeCommand completes a command that changes a server's disks and then lists them.
+// changeCommand sets up cmd to call change, which modifies a server's disks, and then to list those
+// disks.
 func changeCommand(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	cmd.Args, cmd.ValidArgsFunction = command.Takes(strings.Fields(cmd.Use)[1:]...), completion.Args(sess, completion.ServerNames)
@@ -142,7 +143,7 @@ func addDisk(ctx context.Context, sess *session.Session, c *client.Client, confi
 	req.DryRun = false
 	added, err := session.CallWithProgress(ctx, sess, "adding "+req.GetPath(), c.Servers.AddDisk, req)
 	for _, line := range added.GetAdoptions() {
-		if !slices.Contains(res.GetAdoptions(), line) { // The others were shown before the confirmation.
+		if !slices.Contains(res.GetAdoptions(), line) { // Adoptions from the dry run were already shown in the confirmation prompt.
 			fmt.Fprintln(sess.Err, line)
 		}
 	}

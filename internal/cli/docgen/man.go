@@ -70,8 +70,8 @@ func manPage(cmd *cobra.Command) string {
 	return b.String()
 }
 
-// roffEscapes keeps the characters that roff would otherwise interpret or typeset, so that a
-// command copied from a man page works in a shell.
+// roffEscapes maps the characters that roff would otherwise interpret or typeset to their escapes,
+// so that a command copied from a man page works in a shell.
 var roffEscapes = map[rune]string{'\\': `\e`, '-': `\-`, '\'': `\(aq`, '`': `\(ga`, '~': `\(ti`, '^': `\(ha`}
 
 // roff escapes plain text for a man page.
@@ -82,7 +82,7 @@ func roff(text string) string {
 		switch {
 		case roffEscapes[r] != "":
 			b.WriteString(roffEscapes[r])
-		case r == '.' && lineStart: // would start a request
+		case r == '.' && lineStart: // a leading dot would start a roff request
 			b.WriteString(`\&.`)
 		case r > unicode.MaxASCII:
 			fmt.Fprintf(&b, `\[u%04X]`, r)

@@ -30,8 +30,9 @@ func (e *listEdit) addFlags(cmd *cobra.Command, name, entries string) {
 
 func (e *listEdit) given() bool { return len(e.add)+len(e.remove) > 0 }
 
-// apply returns the edited list. An empty list matches everything, so an edit must neither start
-// from nor end with an empty list: that would do the opposite of what the flag says.
+// apply returns the edited list. It rejects an edit that starts from or ends with an empty list. An
+// empty list matches everything, so adding the first entry would narrow the rule and removing the
+// last would widen it.
 func (e *listEdit) apply(list []string) ([]string, error) {
 	if len(list) == 0 {
 		return nil, fmt.Errorf("the rule has no --%s list and matches everything: set one with --%[1]s", e.name)
@@ -69,8 +70,8 @@ func (r *ruleEdits) add(cmd *cobra.Command) {
 
 func (r *ruleEdits) given() bool { return r.from.given() || r.to.given() || r.ports.given() }
 
-// complete reads the rule and adds its edited lists to req. The request then fails if the rule
-// changes in between.
+// complete reads the rule and adds its edited lists to req. It also sets the request's revision, so
+// that the request fails if the rule has changed since it was read.
 func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1.SetFirewallRuleRequest) error {
 	if !r.given() {
 		return nil

@@ -30,13 +30,15 @@ func FileSource(path string) string {
 	return "." + string(filepath.Separator) + filepath.Clean(path)
 }
 
-// ResolveApp returns the name of the cluster image for source. If the cluster has none, it first
-// imports the image from a local file or a registry, and also returns the name as imported.
+// ResolveApp returns the name of the cluster image for source. If the cluster has no such image,
+// ResolveApp first imports it from a local file or a registry. imported equals name in that case,
+// and is empty otherwise.
 func ResolveApp(ctx context.Context, sess *session.Session, c *client.Client, source, app string) (name, imported string, err error) {
 	return ImportApp(ctx, sess, c, image.App, source, app)
 }
 
-// ImportApp is like ResolveApp, for either app image format: for containers or for machines.
+// ImportApp is like ResolveApp, but takes the image format: image.App for containers, or
+// image.AppDisk for machines.
 func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, format image.Format, source, app string) (name, imported string, err error) {
 	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
 	if err != nil {
@@ -63,9 +65,9 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 	return name, name, err
 }
 
-// findImage looks up source among the cluster's images. If there is no match, from is the source to
-// import. For a machine that is an existing container image, if there is one, and otherwise source
-// itself.
+// findImage looks up source among the cluster's images and returns the matching image's name. If
+// there is no match, from is the source to import. It is normally source itself, but a machine's
+// disk is built from the cluster's container image of source if there is one.
 func findImage(list []*argonv1.Image, format image.Format, source string) (name, from string) {
 	from = source
 	for _, i := range list {
@@ -85,7 +87,7 @@ func findImage(list []*argonv1.Image, format image.Format, source string) (name,
 	return "", from
 }
 
-// RemoveUnused removes an image that was imported for an app that was then rejected. It does
+// RemoveUnused removes an image that was imported for an app whose creation then failed. It does
 // nothing if name is empty.
 func RemoveUnused(ctx context.Context, sess *session.Session, c *client.Client, name string) {
 	if name == "" {

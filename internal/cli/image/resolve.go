@@ -58,7 +58,8 @@ func importNamed(ctx context.Context, sess *session.Session, c *client.Client, h
 	return imported.GetMeta().GetName(), nil
 }
 
-// ConflictHint returns advice for an --image source whose derived name is taken.
+// ConflictHint returns the advice to print when the image name derived from an --image file or URL
+// is already taken.
 func ConflictHint(name string) string {
 	return fmt.Sprintf("use it with --image %s, or import this one under another name with `argon image import`", name)
 }

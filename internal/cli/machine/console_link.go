@@ -31,7 +31,8 @@ type consoleLink struct {
 
 	mu     sync.Mutex
 	stream consoleStream
-	// early buffers up to shownSize bytes of input from before the first connection.
+	// pendingInput buffers up to shownSize bytes that the user types before the first connection is
+	// established.
 	early []byte
 }
 
@@ -125,8 +126,9 @@ func (k *consoleLink) copyOutput() error {
 	}
 }
 
-// reconnect reopens an ended connection and reports whether it succeeded. It does not try if no
-// output was ever received or the machine should not be running.
+// reconnect reopens an ended connection and reports whether it succeeded. It returns false at once
+// if no output was ever received, and stops trying if the machine's desired state is no longer
+// running.
 func (k *consoleLink) reconnect(ctx context.Context) bool {
 	if len(k.shown) == 0 {
 		return false

@@ -125,7 +125,8 @@ func (c *createFlags) addCommon(sess *session.Session, cmd *cobra.Command) {
 	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start the machine")
 }
 
-// request builds the request from the flags. The image's hints apply to flags that were not set.
+// request builds the request from the flags. For flags that were not set, the defaults stored with
+// the image (MachineHints) apply.
 func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateMachineRequest, error) {
 	req := &c.req
 	req.Name, req.DiskBytes = name, c.disk.Bytes
@@ -194,7 +195,8 @@ func createFromURL(ctx context.Context, sess *session.Session, c *client.Client,
 	return res, nil
 }
 
-// explainImageError adds the command and a hint to an error about an image's URL or name.
+// explainImageError prefixes an error about an image's URL or name with the command's name, and
+// adds advice if the name is taken.
 func explainImageError(err error) error {
 	detail := client.DetailOf(err)
 	switch reason := detail.GetReason(); {

@@ -51,8 +51,8 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 	return command.Group(name, "Manage the "+medium+" in a machine's drive", insert.Example+"\n"+eject.Example, insert, eject)
 }
 
-// changesMachine makes cmd update the machine named by its first argument. fill receives the second
-// argument, if any.
+// setRunUpdate makes cmd update the machine named by its first argument. fill populates the
+// request, and receives the command's second argument, if any.
 func changesMachine(sess *session.Session, cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
 	f := cliflag.AddFormat(cmd)
 	cmd.ValidArgsFunction = completion.Args(sess, completion.MachineNames)

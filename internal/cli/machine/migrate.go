@@ -97,7 +97,8 @@ func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineVie
 	return v, err
 }
 
-// migrated reports whether the wait for an ended migration is over.
+// migrationWaitDone reports whether the command can stop waiting for a migration that has ended. It
+// returns an error if the outcome is not the requested one.
 func migrated(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
 	name, last := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetLastMigration()
 	switch moved := last.GetFailure() == ""; {
@@ -112,8 +113,8 @@ func migrated(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
 	}
 }
 
-// settled reports whether a migrated machine has resumed or never will, because it was stopped or
-// its new server failed.
+// settled reports whether a migrated machine has resumed on its new server, or will never resume
+// because the machine was stopped or that server failed.
 func settled(m *argonv1.Machine) bool {
 	return m.GetAssignment().GetLastMigration().GetResumed() != nil || !record.ToRun(m) || !record.Running(m)
 }

@@ -125,8 +125,8 @@ func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMach
 	return all, nil
 }
 
-// awaitDetached waits up to 30 seconds for volumes to be detached. On timeout, the next API call
-// reports the problem.
+// awaitDetached waits up to 30 seconds for volumes to be detached. It returns nil on timeout,
+// because the caller's next API call reports a volume that is still attached.
 func awaitDetached(ctx context.Context, c *client.Client, volumes []string) error {
 	for end := time.Now().Add(30 * time.Second); len(volumes) > 0 && time.Now().Before(end); {
 		res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: volumes[0]})
@@ -167,8 +167,8 @@ func copyHost(ctx context.Context, sess *session.Session, f *p2vFlags, all []p2v
 	return nil
 }
 
-// p2vLabel marks the target volume of a P2V import, and its value is the volume's name. No volume
-// without it is overwritten.
+// p2vLabel is the label that marks the target volume of a P2V import. Its value is the volume's
+// name. The import overwrites an existing volume only if it has this label.
 const p2vLabel = "absorbed"
 
 // ensureVolume creates the target volume unless an earlier pass did. Its size is rounded up to

@@ -15,13 +15,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// partFlags holds the flags of `machine set` other than sizes and limits.
+// partFlags holds the flags of `machine set` that edit published ports and labels.
 type partFlags struct {
 	ports, unpublish []string
 	labels           cliflag.Labels
 }
 
-// partFlagNames are the flags of partFlags.
+// partFlagNames lists the flags that partFlags.add registers.
 var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot", "label", cliflag.ProtectionFlag}
 
 func (p *partFlags) add(sess *session.Session, cmd *cobra.Command, req *argonv1.SetMachineRequest) {

@@ -77,7 +77,7 @@ The kernel comes from the server that handles the request, which must have one.`
 	return cmd
 }
 
-// defaultRunDisk is the default disk size of such a machine, in bytes.
+// defaultRunDisk is the default disk size of a machine created by `argon machine run`, in bytes.
 const defaultRunDisk = 10 << 30
 
 // runFlags configures a machine and the process that it runs.
@@ -135,7 +135,7 @@ func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMa
 	if r.req.Volumes, err = workload.ParseAppVolumes(r.volumes); err != nil {
 		return nil, command.Usagef(cmd, "%v", err)
 	}
-	r.volumes = nil // these volumes may not exist yet
+	r.volumes = nil // keep them out of spec.VolumeIds, which requires existing volumes
 	req, err := r.createFlags.request(cmd, own[0])
 	if err != nil {
 		return nil, err

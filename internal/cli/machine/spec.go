@@ -39,7 +39,8 @@ type specFlags struct {
 	bootURL                string
 }
 
-// defaultSpec returns the defaults of a new machine. The server applies them.
+// defaultSpec returns the flag defaults for a new machine. Flags that the user does not set are not
+// sent, and the server applies these same defaults.
 func defaultSpec() specFlags {
 	return specFlags{
 		cpus: 1, networks: 1, memory: cliflag.MemorySize(512 << 20), acceleration: "auto", firmware: "bios",

@@ -9,7 +9,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// The field paths are strings, so the compiler does not notice when a field is renamed.
+// TestSpecFieldPathsExist checks that every flag's field mask path names a real field. The paths
+// are strings, so the compiler does not notice when a field is renamed.
 func TestSpecFieldPathsExist(t *testing.T) {
 	spec := defaultSpec()
 	spec.add(&cobra.Command{})

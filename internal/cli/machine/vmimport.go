@@ -77,7 +77,8 @@ type subnet struct {
 	netip.Prefix
 }
 
-// keepNICs calls placeNICs with the cluster's networks.
+// keepNICs carries the source's NIC addresses over to the new machine. It lists the cluster's
+// subnets, checks that the requested networks exist, and calls placeNICs.
 func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.MachineSpec, had []p2v.NIC) error {
 	if len(had) == 0 {
 		return nil
@@ -153,7 +154,8 @@ func remoteConverter(ctx context.Context, c *client.Client) vmimport.Converter {
 	return func(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
 		res, err := client.Call(ctx, c.Machines.ConvertMachineDefinition, req)
 		if client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_INVALID {
-			// An API error would be printed without the file name that the caller adds.
+			// Convert to a plain error. The CLI prints only the server's message for an API error,
+			// which would drop the file name that the caller adds.
 			return nil, errors.New(command.DescribeError(err))
 		}
 		return res, err

@@ -53,7 +53,8 @@ func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, 
 	return printMachine(sess, f, v)
 }
 
-// Follow watches a machine until it reaches the goal or waiting is futile.
+// Follow watches a machine until it reaches the goal. It returns an error if the machine keeps
+// failing, makes no progress, has its desired state changed, or exceeds the timeout.
 func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want waitGoal, say func(string)) (v *argonv1.MachineView, err error) {
 	w := newMachineWait(name, wait, want, time.Now())
 	err = watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
@@ -87,8 +88,8 @@ type machineWait struct {
 	// lastSeen summarizes the last observation, and changed is when it last changed.
 	lastSeen string
 	changed  time.Time
-	// failures counts consecutive failures. failing is when the latest one was first observed, and
-	// failedAt is its timestamp in the record.
+	// failures counts consecutive failures. failingSince is when the latest failure was first
+	// observed, and failedAt is that failure's timestamp in the record.
 	failures          int
 	failing, failedAt time.Time
 }
@@ -127,7 +128,8 @@ func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool
 	return false, nil
 }
 
-// fails reports whether the machine has failed often enough, or for long enough, to end the wait.
+// failedPermanently reports whether the machine has failed often enough, or for long enough, to end
+// the wait.
 func (w *machineWait) fails(s *argonv1.MachineStatus, now time.Time) bool {
 	if s.GetState() != argonv1.MachineState_MACHINE_STATE_FAILED {
 		return false

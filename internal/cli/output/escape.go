@@ -8,10 +8,10 @@ import (
 	"unicode/utf8"
 )
 
-// Escaper writes control characters as visible text. Every command's output and error output pass
-// through one, because logs, events and errors quote images, guests and containers, which could
-// otherwise send escape sequences to the operator's terminal. Pipes are filtered too: they often
-// end at a terminal.
+// Escaper writes control characters as visible text. Every command's stdout and stderr pass through
+// an Escaper, because logs, events and errors can include text from images, guests and containers,
+// which could otherwise send escape sequences to the operator's terminal. Piped output is escaped
+// too, because it often ends up on a terminal.
 type Escaper struct{ W io.Writer }
 
 // Write implements io.Writer. It keeps no state, so a character that is split between two writes
@@ -35,8 +35,8 @@ func Raw(w io.Writer) io.Writer {
 // EscapeLine escapes all control characters, so that the text cannot forge another line.
 func EscapeLine(text string) string { return escape(text, "") }
 
-// escape writes the C0 and C1 control characters that are not in allowed as \u001b, which means the
-// same in JSON, and bytes that are not UTF-8 as \x9b.
+// escape replaces each C0 or C1 control character that is not in allowed with a JSON-compatible
+// escape such as \u001b. It replaces each byte of invalid UTF-8 with an escape such as \x9b.
 func escape(text, allowed string) string {
 	var b strings.Builder
 	b.Grow(len(text))

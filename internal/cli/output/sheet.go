@@ -17,7 +17,7 @@ type Sheet struct {
 	W       io.Writer
 	colored bool
 	Width   int // in characters; 0 means unlimited
-	height  int // maximum rows per line; 0 means unlimited
+	height  int // maximum terminal rows that one wrapped table line may take; 0 means unlimited
 }
 
 func NewSheet(w io.Writer) Sheet {
@@ -64,7 +64,7 @@ func WriteTable[T any](s Sheet, records []T, columns []Column[T]) error {
 	return s.explain("columns not shown: " + strings.Join(names, ", "))
 }
 
-// explain prints a note on what the table omits and how to see it.
+// printOmissionNote prints a note about what the table omits and how to see it.
 func (s Sheet) explain(what string) error {
 	_, err := fmt.Fprintln(s.W, strings.Join(Wrap(what+"; widen the window or use -o json", s.Width), "\n"))
 	return err

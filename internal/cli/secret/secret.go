@@ -38,7 +38,8 @@ read its value.`
 	return cmd
 }
 
-// maxSecretInput exceeds the cluster's size limit, so that the server reports an oversized secret.
+// maxSecretInput limits how much of a value is read from standard input. It exceeds the cluster's
+// size limit, so that the server rejects an oversized secret instead of storing a truncated one.
 const maxSecretInput = 1 << 20
 
 func setCommand(sess *session.Session) *cobra.Command {

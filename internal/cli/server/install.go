@@ -80,7 +80,8 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 	token := ""
 	if n.join != "" {
 		var err error
-		// Read the token first, so that the prompt does not wait for the package installation.
+		// Read the token first, so that the user is not prompted only after a slow package
+		// installation.
 		if token, err = ReadToken(ctx, sess, n.token); err != nil {
 			return err
 		}

@@ -28,8 +28,9 @@ func (s *Session) CredentialsDir() (string, error) {
 	return filepath.Join(config, "argon"), nil
 }
 
-// listedServers returns the servers saved with the client certificate, if the certificate should be
-// used. That is the case if its directory was specified or no local server is running.
+// listedServers returns the server addresses saved with the client certificate. It returns "" if
+// the command should use the local server instead: no certificate directory was specified, and
+// either a local server is running or ARGON_DIR is set.
 func (s *Session) listedServers() string {
 	if cmp.Or(s.Certs, os.Getenv("ARGON_CERTS")) == "" {
 		if _, err := os.Lstat(client.SocketPath(client.DefaultDir)); err == nil || os.Getenv("ARGON_DIR") != "" {

@@ -174,7 +174,7 @@ func simulateBackup(ctx context.Context, sess *session.Session, file string, req
 	return whatif.Simulate(ctx, st, head.Taken, req)
 }
 
-// explain adds a hint to an error about an unknown server.
+// withServerHint appends a pointer to `argon server ls` to an error about an unknown server.
 func explain(err error) error {
 	var unknown *whatif.UnknownError
 	if errors.As(err, &unknown) || client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_NOT_FOUND {

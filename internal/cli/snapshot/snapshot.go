@@ -73,7 +73,7 @@ func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
 // machine.
 type snapshotPath struct{ volume, name string }
 
-// paths parses arguments that takes has validated.
+// paths parses command-line arguments that the takes method has already validated.
 func (m *MachineFlag) paths(args []string) []snapshotPath {
 	volume, inPath := "", m.name == "" && strings.Contains(args[0], "/")
 	if m.name == "" && !inPath {

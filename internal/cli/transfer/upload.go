@@ -26,8 +26,8 @@ const ImportChunk = 256 << 10
 type ImportStream[Req, Res any] = *connect.BidiStreamForClient[Req, Res]
 
 // Upload runs send on a new stream, and returns the first response for which isResult is true. If
-// both ends fail, it returns the local error, because the server can report only that the client
-// disconnected.
+// both the sender and the server fail, Upload returns the sender's error, because the server can
+// report only that the client disconnected.
 //
 // If the import fails, Upload does not wait for a sender that is blocked reading its input, such as
 // standard input. Only the end of the process can interrupt that read.

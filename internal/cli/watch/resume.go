@@ -34,8 +34,9 @@ func streamError(ctx context.Context, err error) error {
 	return err
 }
 
-// reconnecting calls attempt again whenever a stream breaks, until no attempt has connected for
-// the length of outage. If the first attempt does not connect, its error is final.
+// reconnecting calls attempt again whenever a stream breaks. It stops when no attempt has connected
+// for the duration given by outage. If the very first attempt does not connect, its error is
+// returned without a retry.
 func reconnecting(ctx context.Context, outage time.Duration, attempt func() (connected bool, err error)) error {
 	var broke time.Time
 	for failures := 1; ; failures++ {
@@ -55,7 +56,8 @@ func reconnecting(ctx context.Context, outage time.Duration, attempt func() (con
 	}
 }
 
-// Resumable is a following stream that can continue where it broke.
+// Resumable is a follow-mode stream that reconnects after a failure and continues from the last
+// response received.
 type Resumable[Req, Res any] struct {
 	Open func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error)
 	Req  *Req

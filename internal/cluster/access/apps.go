@@ -31,7 +31,8 @@ type appGuard struct {
 	leases  appetcd.LeaseCount
 }
 
-// unlimitedContainers is the number of container budgets of a server that is not confined.
+// unlimitedContainers is the container count used for a server that is not confined. It is large
+// enough to impose no limit.
 const unlimitedContainers = 1 << 30
 
 // ProtectApps replaces the access checks in config with those for a member of the app etcd.
@@ -81,8 +82,8 @@ func (g *appGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	return res, err
 }
 
-// confines reports whether a server is confined, by its record. A member of this etcd is not: it
-// has all the data, and may have to hand over its leadership.
+// confines reports whether the catalog marks a server as confined. A member of this etcd never
+// counts as confined, because it already has all the data and may have to transfer its leadership.
 func (g *appGuard) confines(serverID string, confinedCert bool) bool {
 	return g.confinement.confines(serverID, confinedCert) && !g.etcd.Load().HasMember(serverID)
 }
@@ -102,7 +103,7 @@ func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert 
 		return nil, err
 	}
 	if _, ok := message.(*etcdserverpb.MemberListRequest); ok {
-		return nil, etcd.ErrConfined // makes a former member delete its data; see followRecord
+		return nil, etcd.ErrConfined // this error makes a former etcd member delete its data; see followRecord
 	}
 	if scope, err = g.scope(ctx, serverID); err != nil {
 		return nil, err
@@ -146,8 +147,9 @@ func (g *appGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, e
 	return scope, nil
 }
 
-// containers returns how many container budgets a server may use: one for each instance that is
-// assigned to it, and one more for an instance that has just arrived or left.
+// containers returns the number of containers by which a server's per-container limits are
+// multiplied: one for each instance that is assigned to the server, and one more for an instance
+// that has just arrived or left.
 func (g *appGuard) containers(serverID string, confinedCert bool) int64 {
 	if !g.confines(serverID, confinedCert) {
 		return unlimitedContainers
@@ -178,8 +180,8 @@ func (g *appGuard) number(ctx context.Context, appID string) (int64, error) {
 	return number, err
 }
 
-// stream limits the cost of watches, and checks each message of a confined server's stream. The
-// first message of a stream that apps do not need, such as a snapshot, is denied.
+// stream limits the cost of watches, and checks each message of a confined server's stream. A
+// stream type that apps do not need, such as an etcd snapshot, is denied at its first message.
 func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	ctx, end := context.WithCancelCause(ss.Context())
 	defer end(nil)
@@ -208,8 +210,9 @@ func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServer
 	return err
 }
 
-// measuredStream limits a streamed read like any other. etcd sizes each chunk by the previous one,
-// so a client can make a chunk as large as the whole range.
+// measuredStream applies the size limit of an ordinary read to a streamed read. Chunking is no
+// protection: etcd sizes each chunk by the previous one, so a client can make a chunk as large as
+// the whole range.
 type measuredStream struct {
 	grpc.ServerStream
 	guard *appGuard
@@ -226,7 +229,7 @@ func (s measuredStream) RecvMsg(m any) error {
 	return appetcd.CheckCost(s.Context(), server.KV(), m)
 }
 
-// watchStream applies an appetcd.ServerStream to a watch stream.
+// watchStream accounts for a watch stream's requests and responses in the calling server's budget.
 type watchStream struct {
 	grpc.ServerStream
 	end   context.CancelCauseFunc
@@ -261,8 +264,8 @@ func (s watchStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// scopedStream ends at the first message outside its server's scope, including an event of an app
-// that has left the server since the watch was created.
+// scopedStream ends at the first message about an app that the calling server may not access. That
+// includes a watch event for an app that has left the server since the watch was created.
 type scopedStream struct {
 	grpc.ServerStream
 	end          context.CancelCauseFunc

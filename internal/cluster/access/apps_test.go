@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
-// leaderless is a context as etcd cancels it when its member loses the leader.
+// leaderless is a context whose error is the one that etcd sets when its member loses the leader.
 type leaderless struct{ context.Context }
 
 func (leaderless) Err() error { return rpctypes.ErrGRPCNoLeader }

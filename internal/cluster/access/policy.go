@@ -26,9 +26,9 @@ import (
 // Policy enforces what other servers may do with one voter's etcd members.
 type Policy struct {
 	log *slog.Logger
-	// gateway serves the typed calls.
+	// gateway serves the catalog RPCs that confined servers use instead of the etcd API.
 	gateway *confined.Gateway
-	// View is nil until this server has one.
+	// View is this server's view of the catalog, or nil until it has been created.
 	View atomic.Pointer[catalog.View]
 	// etcd is the catalog's etcd member, or nil until it has started.
 	etcd atomic.Pointer[etcd.Server]
@@ -51,7 +51,7 @@ func (c *Policy) Init(log *slog.Logger) {
 	}
 }
 
-// backend returns this voter's catalog for a typed call.
+// backend returns this voter's catalog for a request to the gateway.
 func (c *Policy) backend() (confined.Backend, error) {
 	e := c.etcd.Load()
 	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
@@ -60,7 +60,8 @@ func (c *Policy) backend() (confined.Backend, error) {
 	return confined.Backend{Store: e.Local, View: c.View.Load(), Leases: e.Leases, StartKeys: etcd.RequestAppEtcd}, nil
 }
 
-// ProtectCatalog adds the access checks, the limits and the typed calls of the catalog etcd to config.
+// ProtectCatalog adds the catalog etcd's access checks and limits to config, and registers the
+// gateway for confined servers.
 func (c *Policy) ProtectCatalog(config *etcd.Config) {
 	config.Interceptors, config.Started = c.options(config.ServerID), &c.etcd
 	config.Services, config.Limits, config.Pending = c.gateway.Register, c.limits, c.Pending
@@ -127,8 +128,9 @@ func (c *Policy) catchUp(ctx context.Context) error {
 	return nil
 }
 
-// confines reports whether a server is confined. Its record decides if this voter has it: a
-// connection keeps the certificate that it was opened with, long after the roles have changed.
+// confines reports whether a server is confined. It uses the server's record if this voter has it,
+// and the certificate only otherwise, because a connection keeps its original certificate long
+// after the server's roles have changed.
 func (c *Policy) confines(serverID string, confinedCert bool) bool {
 	st := c.State()
 	if st == nil || !st.Servers.Has(serverID) {
@@ -163,8 +165,8 @@ func (c *Policy) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	return handler(srv, directStream{etcd.StreamWithContext(ctx, ss), end, check})
 }
 
-// directStream is a stream to etcd itself. It ends at the first message after its server has lost
-// the vote role.
+// directStream is a stream to the etcd API, as opposed to the gateway. It ends at the first message
+// after the calling server has lost the vote role.
 type directStream struct {
 	grpc.ServerStream
 	end   context.CancelFunc

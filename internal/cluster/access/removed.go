@@ -61,7 +61,7 @@ func (c *Policy) CheckMember(ctx context.Context, serverID string) error {
 }
 
 // Knows reports whether a server is in this voter's records. A server that is still a member of the
-// catalog etcd also counts, because it may have to hand over to its successor.
+// catalog etcd also counts, because it may have to hand over to the voter that replaces it.
 func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	st := c.State()
 	if st != nil && st.Servers.Has(serverID) {
@@ -78,7 +78,8 @@ func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	if st != nil || loop.IsClosed(server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
 		return false
 	}
-	// A voter that has just started has no view yet, but the other servers already need it.
+	// A voter that has just started has no view yet, but must already serve other servers, so read
+	// the record from the local etcd store.
 	res, err := server.KV().Range(ctx, catalog.ServerKey(serverID), nil, mvcc.RangeOptions{Limit: 1})
 	return err == nil && len(res.KVs) > 0
 }

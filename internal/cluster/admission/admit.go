@@ -177,9 +177,9 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	}, nil
 }
 
-// checkLoopback rejects a loopback address, at which other servers would connect to themselves. A
-// single-host cluster may use loopback addresses, and is recognized by the admitting server having
-// one too.
+// checkLoopback rejects a loopback address, because other servers that dialed it would connect to
+// themselves. A single-host cluster may use loopback addresses, so they are allowed if the
+// admitting server's own address is one too.
 func checkLoopback(s *argonv1.Server, own string) error {
 	for _, address := range []string{s.GetAddress(), s.GetDataAddress()} {
 		if record.Loopback(address) && !record.Loopback(own) {

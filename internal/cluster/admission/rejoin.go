@@ -13,8 +13,8 @@ import (
 )
 
 // previousRecord returns the record of a joining server that presents a certificate from an earlier
-// incarnation of the cluster, or nil if it presents none. If the catalog has no record of that
-// server, the result has only an ID and no revision.
+// incarnation of the cluster (before a recovery replaced the CA), or nil if it presents none. If
+// the catalog has no record of that server, the result has only an ID and no revision.
 func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
 	if req.GetFormerCertificatePem() == "" {
 		return nil, nil

@@ -93,7 +93,7 @@ func (t Token) verify(state tls.ConnectionState) error {
 	if _, err := pki.VerifyServer(state.PeerCertificates[0], state.PeerCertificates[i]); err != nil {
 		return err
 	}
-	return pki.RequireVoteRole(state) // A confined server could use the token itself.
+	return pki.RequireVoteRole(state) // A confined server must not see the token, because it could use it.
 }
 
 var errOtherCluster = errors.New("token does not match the server's CA")

@@ -22,9 +22,11 @@ const (
 
 	maxKeepAliveStreams = 64
 	maxWatchKeyBytes    = 4096
-	// maxAppLeases bounds the leases that outlive the containers which granted them.
+	// maxAppLeases limits the live leases of an app, including those granted by containers that
+	// have since exited.
 	maxAppLeases = 32768
-	// smallCalls and largeCalls are the calls to etcd that run at a time. More calls wait.
+	// smallCalls and largeCalls limit a container's concurrent calls to etcd that load little and
+	// much data (see footprint.small). Further calls wait.
 	smallCalls, largeCalls = 16, 2
 )
 
@@ -57,7 +59,8 @@ func (g *Gauge) TryAdd(n, limit int64) bool {
 	}
 }
 
-// budget is the resources that one container holds in the shared etcd and on the way to it.
+// budget tracks the resources that one container uses in the shared etcd and in the proxy in front
+// of it.
 type budget struct {
 	backlog                                 Gauge
 	watches, watchStreams, keepAliveStreams Gauge
@@ -67,7 +70,8 @@ type budget struct {
 	leaseMu sync.Mutex
 	// leases are the leases that the container has granted and that may be alive.
 	leases map[int64]bool
-	// grantsLeft is the number of grants before the live leases are listed again.
+	// grantsLeft is the number of leases that may be granted before the live leases are counted
+	// again.
 	grantsLeft int
 }
 

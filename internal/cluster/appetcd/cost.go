@@ -15,13 +15,14 @@ import (
 // what a request would load before it runs the request (docs/decisions/0069).
 
 const (
-	// MaxResponseBytes is the data that one request may load.
+	// MaxResponseBytes limits the data that one request may load.
 	MaxResponseBytes = 4 << 20
-	// maxOperations counts the comparisons and operations of a transaction, nested ones included.
+	// maxOperations limits the comparisons and operations of a transaction, including nested ones.
 	// etcd's default allows 3 x 128.
 	maxOperations = 512
-	// maxReadsPerKey bounds what a transaction gains from data that is written after it was
-	// measured, whether concurrently or by the transaction itself.
+	// maxReadsPerKey limits how often a transaction may read the same key. It bounds how far the
+	// response can exceed its measured size if data is written after the measurement, whether
+	// concurrently or by the transaction itself.
 	maxReadsPerKey = 4
 	// entryOverhead is the encoded size of a key's revisions, version and lease.
 	entryOverhead = 32
@@ -165,7 +166,7 @@ func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequ
 	for from, count := r.GetKey(), int64(0); loaded <= remaining; {
 		page, err := store.Range(ctx, from, end, options)
 		if errors.Is(err, mvcc.ErrCompacted) {
-			return 0, nil // etcd reports it
+			return 0, nil // etcd reports the compaction when it runs the request
 		}
 		if err != nil {
 			return 0, err

@@ -134,7 +134,8 @@ func (l *leaseServer) LeaseLeases(ctx context.Context, _ *etcdserverpb.LeaseLeas
 		return nil, err
 	}
 	defer release()
-	// The list covers all apps. Their leases must not make it fail for this app.
+	// etcd lists the leases of all apps. Lift the message size limit so that other apps' leases
+	// cannot make the call fail.
 	res, err := l.upstream.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	if err != nil {
 		return nil, err

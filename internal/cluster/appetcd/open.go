@@ -96,8 +96,8 @@ func parseNumber(b []byte) (int64, error) {
 	return n, nil
 }
 
-// Backlog returns the bytes that wait for the container to read them. The caller adds what it
-// buffers. Above MaxBacklogBytes, requests fail and watches are canceled.
+// Backlog returns the gauge of response bytes that the container has not read yet. The caller adds
+// the bytes that it buffers. Above MaxBacklogBytes, requests fail and watches are canceled.
 func (p *App) Backlog() *Gauge { return &p.budget.backlog }
 
 // Space returns the named partition of the app's keys.

@@ -103,7 +103,8 @@ func (s Scope) hasData(key, end []byte) bool {
 	return len(end) == 0 || bytes.HasPrefix(end, []byte(prefix)) || string(end) == clientv3.GetPrefixRangeEnd(prefix)
 }
 
-// canRead is like hasData, but also allows the bookkeeping keys that Open and every write read.
+// canRead is like hasData, but also allows the registration keys that Open reads and the quota
+// markers that every write checks.
 func (s Scope) canRead(key, end []byte) bool {
 	if s.hasData(key, end) {
 		return true

@@ -13,30 +13,35 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A container's own server enforces its budget. A compromised server would not, so a voter also
-// holds each confined server to the sum of its containers' budgets (docs/decisions/0069).
+// The server that runs a container enforces the container's limits. A compromised server would not,
+// so a voter also limits each confined server to the sum of its containers' limits
+// (docs/decisions/0069).
 
 const (
-	// MaxLeasesAtVoter is the number of live leases at which a voter refuses to grant a confined
-	// server another one for the same app. It leaves a reserve above the limit that containers see.
+	// MaxLeasesAtVoter is the number of an app's live leases at which a voter refuses further
+	// grants to a confined server. It is higher than maxAppLeases, the limit that containers
+	// normally reach first.
 	MaxLeasesAtVoter = 2 * maxAppLeases
-	// leaseRecount is how long a count of the live leases is used.
+	// leaseRecount is how long a count of the live leases is cached.
 	leaseRecount = time.Second
 )
 
-// Clients retry after Unavailable. The voter may not have seen a new assignment yet.
+// errServerWatchStreams has the code Unavailable so that clients retry. The limit may be about to
+// rise, if the voter has not seen a newly assigned instance yet.
 var errServerWatchStreams = status.Errorf(codes.Unavailable, "too many watch streams from one server (limit: %d per container)", MaxWatchStreams)
 
 // ServerBudget counts the watches of one server at one member of the shared etcd. The zero value
 // is ready, and safe for concurrent use.
 type ServerBudget struct {
 	watches, streams Gauge
-	// catchUp is the history, in bytes, that watches have asked for and that has not been sent.
+	// catchUp is the size in bytes of the past events that watches have requested and that have not
+	// been sent yet.
 	catchUp Gauge
 }
 
-// OpenStream charges a watch stream, which the caller must close. containers returns the number of
-// container budgets that the server currently has.
+// OpenStream counts a new watch stream against the budget. The caller must close the result.
+// containers returns the current number of containers by which the server's per-container limits
+// are multiplied.
 func (b *ServerBudget) OpenStream(containers func() int64) (*ServerStream, error) {
 	if !b.streams.TryAdd(1, containers()*MaxWatchStreams) {
 		return nil, errServerWatchStreams
@@ -75,8 +80,8 @@ func (s *ServerStream) Request(history backend.Backend, r *etcdserverpb.WatchCre
 	s.catchUp += loaded
 }
 
-// Response releases the budget of the watches that a response ends and of the history that it
-// delivers. It then completes the response as WatchCost.Response does.
+// Response releases the budget held by the watches that r ends and by the past events that r
+// delivers. It then calls WatchCost.Response.
 func (s *ServerStream) Response(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.WatchResponse) error {
 	s.count.response(r)
 	s.mu.Lock()

@@ -25,8 +25,8 @@ type Space struct {
 	// quotaChecks are the comparisons that must succeed for a put to be allowed.
 	quotaChecks []*etcdserverpb.Compare
 	budget      *budget
-	// essential exempts the space from the limits on leases. Such a space holds the instance's
-	// membership.
+	// essential exempts the space from the limits on leases. It is set for the space that holds the
+	// instance's membership key.
 	essential bool
 	// maxKeyBytes limits the keys that are written. Zero means no limit.
 	maxKeyBytes int

@@ -19,7 +19,8 @@ type watchServer struct {
 	etcdserverpb.UnimplementedWatchServer
 	*Space
 	upstream etcdserverpb.WatchClient
-	// inProcess means that the client is etcd's own, which always reads (see boundedWatcher).
+	// inProcess is set if the client is an in-process clientv3 client. That client never stops
+	// reading, so boundedWatcher limits its backlog instead of drain.
 	inProcess bool
 }
 
@@ -86,7 +87,7 @@ func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreaming
 				return
 			}
 			if etcd.Send(request) != nil {
-				return // Recv returns the reason.
+				return // etcd.Recv below returns the cause.
 			}
 		}
 	}()

@@ -28,8 +28,9 @@ func newWatchCount(watches *Gauge, limit func() int64) *watchCount {
 	return &watchCount{watches: watches, limit: limit, active: map[int64]bool{}}
 }
 
-// request charges a create request. Responses to such requests must keep their order, so a refused
-// request is not answered here: it becomes one for an empty range, which etcd refuses in its turn.
+// request counts a create request against the budget. Responses to create requests must stay in
+// order, so a request over the budget is not answered here. It is rewritten to watch an empty
+// range, which etcd refuses in the right order.
 func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -90,7 +91,7 @@ type boundedWatcher struct {
 func (w boundedWatcher) Watch(ctx context.Context, key string, options ...clientv3.OpOption) clientv3.WatchChan {
 	watching, cancel := context.WithCancel(ctx)
 	in, out := w.Watcher.Watch(watching, key, options...), make(chan clientv3.WatchResponse)
-	go func() { // the caller waits for it by reading out until it is closed
+	go func() { // the caller waits for this goroutine by reading out until it is closed
 		defer close(out)
 		overflow := w.pump(ctx, in, out)
 		cancel()

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// MaxCatchUpBytes is the history that a watch may load when it starts at an old revision.
+// MaxCatchUpBytes limits the past events that a watch may load when it starts at an old revision.
 const MaxCatchUpBytes = 16 << 20
 
 // compactedRevision is a start revision that etcd reports as compacted.
@@ -88,7 +88,8 @@ func catchUpBytes(history backend.Backend, r *etcdserverpb.WatchCreateRequest) i
 	return total
 }
 
-// Response completes a response before it is sent, or returns ErrEventsTooLarge.
+// Response adds the requested previous values to a response before it is sent. It returns
+// ErrEventsTooLarge if the result exceeds MaxResponseBytes.
 func (c *WatchCost) Response(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.WatchResponse) error {
 	remaining := MaxResponseBytes - proto.Size(r)
 	if c.wantsPrevKV(r) {

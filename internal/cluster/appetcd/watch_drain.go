@@ -7,8 +7,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// drainedWatch reads a watch stream from etcd even while the container does not. A voter keeps up
-// to 128 responses of any size for a stalled stream; here they count as the container's backlog.
+// drainedWatch keeps reading a watch stream from etcd while the container is not reading. Otherwise
+// the voter would buffer up to 128 responses of any size for the stalled stream. Buffered here,
+// they count toward the container's backlog limit.
 type drainedWatch struct {
 	etcdserverpb.Watch_WatchClient
 	backlog *Gauge
@@ -16,7 +17,7 @@ type drainedWatch struct {
 	mu      sync.Mutex
 	arrived sync.Cond
 	queue   []*etcdserverpb.WatchResponse
-	// err follows the responses in queue.
+	// err is returned after all responses in queue.
 	err error
 }
 

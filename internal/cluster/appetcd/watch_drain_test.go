@@ -41,7 +41,8 @@ func (s *stalledStream) Send(*etcdserverpb.WatchResponse) error {
 	return nil
 }
 
-// The responses to a stalled stream must count as the container's backlog, and not wait on a voter.
+// The responses to a stalled stream must count toward the container's backlog limit instead of
+// accumulating on a voter.
 func TestStalledWatchEndsAtBacklog(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

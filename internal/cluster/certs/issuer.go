@@ -56,13 +56,13 @@ func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertif
 	return string(pki.EncodeCertificate(cert)), nil
 }
 
-// clientRetention is how long the record of an expired certificate is kept, for the sake of servers
-// whose clocks are behind.
+// clientRetention is how long the record of an expired certificate is kept. Servers whose clocks
+// are behind may still consider the certificate valid.
 const clientRetention = 7 * 24 * time.Hour
 
-// dropExpiredClients deletes the records of expired certificates. It keeps revoked ones, of which
-// there are few. Otherwise a server whose clock is ahead could make them valid again on servers
-// where they have not expired.
+// dropExpiredClients deletes the records of expired certificates. It keeps the few records of
+// revoked certificates. Otherwise a server whose clock is ahead could delete a revocation, and the
+// certificate would become valid again on servers where it has not expired.
 func dropExpiredClients(ctx context.Context, p *etcd.Session, now time.Time) error {
 	list, err := p.Store.Clients.List(ctx)
 	if err != nil {

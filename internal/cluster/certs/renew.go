@@ -28,7 +28,8 @@ type Renewer struct {
 	Session func() (*etcd.Session, error)
 	// Identity returns the current contents of server.json.
 	Identity func() identity.Server
-	// Credentials returns this server's credentials, which exist before it runs.
+	// Credentials returns this server's credentials. Unlike Session, it works before the server is
+	// running.
 	Credentials func() *pki.Credentials
 	// ClientTLS returns the configuration for a connection to the given server.
 	ClientTLS func(serverID string, protocols ...string) *tls.Config
@@ -58,8 +59,9 @@ const (
 
 var renewPauses = backoff.Exponential{Initial: 5 * time.Second, Max: time.Hour}
 
-// skewGrace is how long after its start a daemon keeps a certificate that seems to be valid for too
-// long. The local clock may be behind, and then every new certificate would be renewed at once.
+// skewGrace is how long after startup a daemon keeps a certificate whose remaining validity exceeds
+// the maximum lifetime. If the local clock is behind, every new certificate looks like that, and
+// would otherwise be renewed again immediately.
 const skewGrace = 24 * time.Hour
 
 // renewIn returns the time until a certificate must be renewed, or 0 if it is due. A certificate that
@@ -187,7 +189,8 @@ func (r *Renewer) reissue(ctx context.Context, was *pki.Bundle) (*pki.Bundle, er
 }
 
 // signLocally signs the certificate with the CA key in this server's etcd. It needs no quorum,
-// because after a long outage of all servers there is none until their certificates are renewed.
+// because after a long outage of all servers they cannot form a quorum until their certificates are
+// renewed.
 func (r *Renewer) signLocally(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
 	ca, err := pki.FindCA(string(pki.EncodeCertificate(was.CA())), func(name string) ([]byte, error) { return r.Catalog.Secret(ctx, name) })
 	if err != nil {

@@ -47,8 +47,8 @@ func (c call) listSources(ctx context.Context, _ *confinedv1.ListSourcesRequest)
 	return res, nil
 }
 
-// getRecord also returns records that do not concern the caller, without their private fields: that
-// is how a server learns that a machine or volume has been taken from it.
+// getRecord returns one record. If the record is not assigned to the caller, it is returned without
+// its private fields, so that a server can learn that a machine or volume has been reassigned.
 func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (*confinedv1.GetRecordResponse, error) {
 	var r catalog.Record
 	var err error
@@ -123,7 +123,7 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 		}
 		update = append(update, r)
 	}
-	var conflict error // Newer records cannot resolve a conflict, so decide need not read them.
+	var conflict error // A conflict is kept from decide, which would retry with newer records that cannot resolve it.
 	err := c.decide(ctx, func(st *catalog.State) (err error) {
 		if changed, err = checkUpdate(st, c.caller, update); errors.Is(err, catalog.ErrConflict) {
 			conflict, err = err, nil
@@ -165,7 +165,8 @@ func (c call) reportVolumeStatus(ctx context.Context, req *confinedv1.ReportVolu
 	}
 	err := c.decide(ctx, func(st *catalog.State) error {
 		for _, s := range req.GetStatuses() {
-			// A former primary gets here in normal operation, so this is a conflict and not a refusal.
+			// A former primary can still report the volume in normal operation, so return a
+			// conflict instead of denying the request.
 			if st.Volumes.Get(s.GetVolumeId()).GetAttachment().GetServerId() != c.caller {
 				return fmt.Errorf("attachment of volume %.64q: %w", s.GetVolumeId(), catalog.ErrConflict)
 			}

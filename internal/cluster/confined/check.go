@@ -14,7 +14,7 @@ import (
 // errDenied marks a request that the caller's roles do not allow.
 var errDenied = errors.New("not allowed for a server without the vote role")
 
-// errStale means that the caller has read a newer record than the state has.
+// errStale means that the caller has read a newer revision of a record than this voter's view has.
 var errStale = errors.New("the voter has not seen the record's revision yet")
 
 const (
@@ -36,9 +36,10 @@ type named interface {
 
 // checker validates one update.
 //
-// Each rule gets the current record (was), the requested record (is), and next, which starts as a
-// copy of was. It copies the fields that the caller may change from is to next. The update is
-// allowed if next then equals is, so a field without a rule cannot be changed.
+// Each rule takes three records: was is the current record, is is the requested record, and next
+// starts as a copy of was. The rule copies the fields that the caller may change from the requested
+// record to next. The update is allowed if next then equals the requested record, so a field
+// without a rule cannot be changed.
 type checker struct {
 	st     *catalog.State
 	caller string
@@ -64,7 +65,8 @@ func checkUpdate(st *catalog.State, caller string, update []named) (changed []na
 	return changed, nil
 }
 
-// record returns the record to store, or nil if is changes nothing.
+// record checks one requested record. It returns the record to store, or nil if the request changes
+// nothing.
 func (c checker) record(is named) (named, error) {
 	id := is.GetMeta().GetId()
 	switch is := is.(type) {

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// maxStatus bounds a machine's status and maxPart each other message that its server writes,
-	// in bytes. The controller rewrites many machines in one transaction.
+	// maxStatus limits the size in bytes of a machine's status, and maxPart that of every other
+	// submessage that the machine's server writes. The limits matter because the controller
+	// rewrites many machines in one transaction.
 	maxStatus = 32 << 10
 	maxPart   = 8 << 10
 
@@ -32,8 +33,9 @@ const (
 // runs reports whether a machine, which may be nil, is assigned to the caller.
 func (c checker) runs(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() == c.caller }
 
-// machine lets the assigned server report on a machine, and both ends of a live migration advance
-// it. Only the controller assigns machines and orders migrations.
+// machine lets the assigned server report a machine's status, and lets the source and target of a
+// live migration advance that migration. Only the controller assigns machines and starts
+// migrations.
 func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if is.GetSpec() == nil || is.GetRun() == nil || is.GetAssignment() == nil || is.GetStatus() == nil {
 		return denied("remove a part of the record")
@@ -74,7 +76,8 @@ func (c checker) migration(was, is, next *argonv1.Machine) error {
 		}
 	case !describes(report, was.GetAssignment()):
 	case report.GetFailure() != "":
-		// A drain repeats a migration until a failure is reported for that drain.
+		// A drain retries a migration until it sees a failure report for that drain, so the report
+		// must name the current drain.
 		if proto.Equal(report.GetDrainSince(), c.st.Servers.Get(report.GetFromServerId()).GetDrain().GetSince()) {
 			next.Assignment.Migration, next.Assignment.LastMigration = nil, report
 		}
@@ -86,8 +89,9 @@ func (c checker) migration(was, is, next *argonv1.Machine) error {
 	return errors.Join(checkReport(report, maxPart), checkReport(requested.GetMigration(), maxPart))
 }
 
-// describes reports whether a report matches an assignment's migration. Drains and the CLI act on
-// these fields: a machine whose migration was cancelled stays on a drained server.
+// describes reports whether a migration report matches the assignment's current migration. The
+// compared fields must be accurate because drains and the CLI act on them: for example, a machine
+// whose migration was cancelled stays on a drained server.
 func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
 	order := a.GetMigration()
 	return report.GetId() == order.GetId() && report.GetFromServerId() == a.GetServerId() &&
@@ -156,8 +160,9 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	return checkReport(h, maxPart)
 }
 
-// checkSize refuses a guest that is larger than all known hardware of its machine. The target of a
-// live migration, and a server that resumes a checkpoint, start a guest of the recorded size.
+// checkSize refuses more vCPUs or memory than any known hardware configuration of the machine has.
+// The target of a live migration, or a server that resumes a checkpoint, would start a guest of the
+// recorded size.
 func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	var cpus uint32
 	var memory uint64
@@ -173,8 +178,9 @@ func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	return nil
 }
 
-// checkNICs refuses a NIC that no known hardware of the machine has. The target of a live migration
-// would connect it to user-mode networking, which bypasses the machine's networks and firewall.
+// checkNICs refuses a NIC that is in none of the machine's known hardware configurations. The
+// target of a live migration would connect it to user-mode networking, which bypasses the machine's
+// networks and firewall.
 func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	macs := map[string]bool{}
 	for _, k := range known {
@@ -190,7 +196,8 @@ func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	return nil
 }
 
-// disksOf returns the volumes that a machine has, and those that its guest still has.
+// disksOf returns the IDs of the volumes that are in a machine's spec or still attached to its
+// running guest.
 func disksOf(m *argonv1.Machine) []string {
 	ids := slices.Clone(m.GetSpec().GetVolumeIds())
 	for _, d := range m.GetAssignment().GetActiveHardware().GetDisks() {
@@ -218,7 +225,8 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	}
 	if len(was.GetSnapshots()) == 0 {
 		for volumeID, snapshotID := range is.GetSnapshots() {
-			// The snapshots are deleted with the checkpoint, so they must be its own.
+			// The snapshots are deleted with the checkpoint, so they must belong to this
+			// checkpoint.
 			if record.Snapshot(c.updatedVolume(volumeID), snapshotID).GetGroup() != was.GetMeta().GetId() {
 				return denied("claim snapshot %d of volume %.64q", snapshotID, volumeID)
 			}
@@ -231,8 +239,8 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	return nil
 }
 
-// sameConfiguration reports whether saved is current without its status. Restores and clones are made
-// from the saved machine.
+// sameConfiguration reports whether saved equals the current machine record without its status.
+// They must match because restores and clones are made from the saved record.
 func sameConfiguration(saved, current *argonv1.Machine) bool {
 	if saved.GetMeta() == nil {
 		return false
@@ -242,7 +250,7 @@ func sameConfiguration(saved, current *argonv1.Machine) bool {
 	return proto.Equal(saved, want)
 }
 
-// updatedVolume returns a volume as the update leaves it, or nil.
+// updatedVolume returns a volume's record as it will be after the update, or nil if there is none.
 func (c checker) updatedVolume(id string) *argonv1.Volume {
 	for _, r := range c.update {
 		if v, ok := r.(*argonv1.Volume); ok && v.GetMeta().GetId() == id {

@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// maxServer bounds a server's record, in bytes. Every other server receives it.
+	// maxServer limits the size of a server's record in bytes, because every other server receives
+	// that record.
 	maxServer = 128 << 10
 	// maxLeaveParallel limits the number of concurrent migrations that a stopping server may
 	// request.
@@ -51,7 +52,8 @@ func copyFacts(from, to *argonv1.Server) {
 	to.SecretKeyId = from.SecretKeyId
 }
 
-// mayChangeDrain reports whether a server only announces its shutdown, or withdraws the announcement.
+// mayChangeDrain reports whether a change to the drain field only announces the server's own
+// shutdown, or withdraws that announcement.
 func mayChangeDrain(was, is *argonv1.Drain) bool {
 	if was != nil {
 		return was.GetLeaving() && is == nil

@@ -252,7 +252,8 @@ func TestCheckUpdateRevisions(t *testing.T) {
 	}
 }
 
-// An image is read without its source, and must not lose it when it is written back.
+// A confined server reads an image record without its source URL. Writing the record back must not
+// erase the URL.
 func TestUpdateKeepsImageSource(t *testing.T) {
 	st := fixture()
 	changed, err := checkUpdate(st, "me", []named{edit(&st.Images, "base", func(i *image) {

@@ -57,8 +57,10 @@ func (c checker) machineUsing(v *argonv1.Volume) *argonv1.Machine {
 	return nil
 }
 
-// mayAttachWithoutMachine reports whether the caller needs a volume for the memory of one of its
-// machines, or is in a position to resync, snapshot or scrub a volume that no machine uses.
+// mayAttachWithoutMachine reports whether the caller may attach a volume other than as a machine's
+// disk. It may if the volume holds the saved memory of one of its machines. It also may in order to
+// resync, snapshot or scrub the volume, if no machine on another server uses the volume and the
+// caller is its primary or has an in-sync replica.
 func (c checker) mayAttachWithoutMachine(v *argonv1.Volume) bool {
 	if cp := c.st.Checkpoints.Get(v.GetCheckpointId()); cp != nil && c.st.UsesCheckpoint(c.caller, cp) {
 		return true

@@ -23,14 +23,14 @@ const (
 	readRetry = 25 * time.Millisecond
 )
 
-// Client makes typed calls over the connection of an etcd client, and so shares its failover
-// between voters. It implements catalog.Remote and is safe for concurrent use.
+// Client calls a voter's Gateway over the connection of an etcd client, and so shares that client's
+// failover between voters. It implements catalog.Remote and is safe for concurrent use.
 type Client struct{ conn grpc.ClientConnInterface }
 
 // NewClient returns a Client that uses conn.
 func NewClient(conn grpc.ClientConnInterface) *Client { return &Client{conn: conn} }
 
-// write makes a call once: its outcome is unknown if the voter fails.
+// write makes a call without retrying, because the outcome is unknown if the voter fails.
 func (c *Client) write(ctx context.Context, method string, req, res any) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

@@ -26,8 +26,8 @@ const (
 	minWrite   = 1 << 10
 )
 
-// maxViewLag is how long a view may go without contact with etcd before it is synchronised for a
-// decision.
+// maxViewLag is how long a view may go without contact with etcd. After that, it is synchronised
+// before a request is checked against it.
 const maxViewLag = 2 * time.Second
 
 // Backend is one voter's access to the catalog.
@@ -41,8 +41,8 @@ type Backend struct {
 	StartKeys func(context.Context, *catalog.Store, *catalog.State) error
 }
 
-// Gateway serves the typed calls on a voter. Its exported fields are required. It is safe for
-// concurrent use and must not be copied.
+// Gateway serves the catalog RPCs of confined servers on a voter. Its exported fields are required.
+// It is safe for concurrent use and must not be copied.
 type Gateway struct {
 	// Backend returns the catalog, or an error with code Unavailable.
 	Backend func() (Backend, error)
@@ -55,7 +55,7 @@ type Gateway struct {
 	sync       sharedSync
 }
 
-// allowance limits what one server can cost a voter.
+// allowance holds the rate and concurrency limits of one confined server at this voter.
 type allowance struct {
 	budget *rate.Limiter
 	// scanning holds a token while the event log is scanned for the server.
@@ -75,7 +75,7 @@ func LogRefusals(log *slog.Logger) func(serverID, method string, err error) {
 	}
 }
 
-// Register adds the typed calls to a gRPC server.
+// Register adds the gateway's service to a gRPC server.
 func (g *Gateway) Register(s *grpc.Server) {
 	s.RegisterService(&grpc.ServiceDesc{
 		ServiceName: serviceName,
@@ -131,7 +131,7 @@ func unary[Req, Res any](g *Gateway, method string, handle func(call, context.Co
 	}
 }
 
-// call is one typed call of one server.
+// call holds the context of one RPC from a confined server.
 type call struct {
 	Backend
 	*allowance

@@ -27,7 +27,8 @@ const (
 	maxRenewalStreams = 128
 )
 
-// grantLease creates the etcd lease itself, so the lease never holds any key but the caller's lease record.
+// grantLease creates an etcd lease and attaches the caller's lease record to it. The voter does
+// both steps, so no other key can be attached to the lease.
 func (c call) grantLease(ctx context.Context, req *confinedv1.GrantLeaseRequest) (*confinedv1.GrantLeaseResponse, error) {
 	l := req.GetLease()
 	ttl := l.GetTtl().AsDuration()
@@ -68,8 +69,8 @@ func (g *Gateway) renewLease(_ any, stream grpc.ServerStream) error {
 	return c.Leases.LeaseKeepAlive(&renewalServer{ServerStream: stream, gateway: g})
 }
 
-// renewalServer passes on the renewals of the caller's own lease. It checks a lease once per
-// stream, so a renewal costs the same as a direct one.
+// renewalServer forwards renewals to etcd if they are for the caller's own lease. It checks
+// ownership once per stream, so a renewal costs the same as a direct one.
 type renewalServer struct {
 	grpc.ServerStream
 	gateway *Gateway

@@ -15,13 +15,14 @@ import (
 
 const (
 	serviceName = "argon.confined.v1.ConfinedService"
-	// MethodPrefix is the beginning of the full gRPC method name of every typed call.
+	// MethodPrefix is the prefix of the full gRPC method name of every Gateway RPC.
 	MethodPrefix = "/" + serviceName + "/"
 	// RenewLeaseMethod is the full gRPC method name of the stream that renews a lease.
 	RenewLeaseMethod = MethodPrefix + "RenewLease"
 )
 
-// wrap puts a record into its envelope, which is empty if the kind has none.
+// wrap converts a record to the oneof message that the RPCs carry. The message is empty if the
+// oneof has no case for the record's kind.
 func wrap(r catalog.Record) *confinedv1.Record {
 	w := &confinedv1.Record{}
 	switch r := r.(type) {
@@ -39,7 +40,7 @@ func wrap(r catalog.Record) *confinedv1.Record {
 	return w
 }
 
-// unwrap takes a record out of its envelope.
+// unwrap is the inverse of wrap.
 func unwrap(w *confinedv1.Record) (named, error) {
 	switch r := w.GetRecord().(type) {
 	case *confinedv1.Record_Server:

@@ -58,7 +58,8 @@ func Limited(st *catalog.State, serverID string) bool {
 	return st == nil || !st.Servers.Has(serverID) || record.Confined(st.Servers.Get(serverID))
 }
 
-// withinLimit runs serve, unless the server is limited and has too many connections to the data port.
+// withinLimit runs serve and reports whether it did. It does not if the server is subject to
+// maxDataConnections and has reached that limit.
 func (d *Port) withinLimit(serverID string, serve func()) bool {
 	if d.limited(serverID) {
 		if !d.connections.Acquire(serverID, 1, maxDataConnections) {

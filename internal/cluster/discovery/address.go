@@ -48,9 +48,10 @@ func FindAddress(ctx context.Context, towards string) (string, error) {
 	return ip.String(), nil
 }
 
-// pickAddress returns the first usable address in routed, which holds the kernel's source addresses
-// and invalid entries for missing routes. If there is none, it returns the only usable address on
-// an interface that is up, preferring IPv4 to IPv6.
+// pickAddress returns the first usable address in routed. Each entry of routed is the source
+// address that the kernel chose for one route, or the zero Addr if that route does not exist. If no
+// entry is usable, pickAddress returns the only usable address on an interface that is up,
+// preferring IPv4 to IPv6.
 func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 	for _, ip := range routed {
 		if ip = normalizeAddr(ip); usable(ip) {

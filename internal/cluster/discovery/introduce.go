@@ -33,26 +33,30 @@ type Introducer struct {
 	ClientTLS func(serverID string, protocols ...string) *tls.Config
 	// RecordedAsConfined reports whether a server's last known record confines it.
 	RecordedAsConfined func(serverID string) bool
-	// Learn stores an address that a server has proven. byOperator is set if an operator gave it.
+	// Learn stores an address at which a server has authenticated itself. byOperator is set if an
+	// operator supplied the address.
 	Learn func(news identity.Endpoint, byOperator bool) error
 	Log   *slog.Logger
 }
 
-// This file lets servers find each other when the catalog cannot help, because their addresses have
-// changed and the voters are unreachable. A server accepts another server's address only from that
-// server itself, authenticated by its certificate: either it answers at the address, or it calls
-// and announces it. Addresses reported by third parties are only hints of where to look.
+// This file lets servers find each other when their addresses have changed and the voters, and so
+// the catalog, are unreachable. Two servers exchange addresses with the Introduce RPC. A server
+// accepts another server's address only from that server itself, authenticated by its certificate:
+// either that server answers at the address, or it calls and announces the address. An address
+// reported by a third server is only a candidate to try.
 
 const (
-	// introduceTimeout is the timeout for one introduction.
+	// introduceTimeout bounds one Introduce RPC, including connection setup.
 	introduceTimeout = 3 * time.Second
-	// seekInterval is the delay between rounds of introductions while the catalog is unreachable.
-	// introduceInterval is the delay between the leader's rounds of introductions to lost servers.
+	// seekInterval is the delay between rounds of Introduce calls while the catalog is unreachable.
+	// introduceInterval is the delay between the leader's rounds of Introduce calls to servers that
+	// have no lease.
 	seekInterval      = time.Second
 	introduceInterval = 5 * time.Second
-	// maxConcurrentIntroductions limits the introductions in flight.
+	// maxConcurrentIntroductions limits the Introduce calls in flight.
 	maxConcurrentIntroductions = 8
-	// maxIntroduction bounds a response after decompression, in bytes. A confined server may send it.
+	// maxIntroduction limits the size in bytes of an Introduce response after decompression,
+	// because the response may come from a confined server.
 	maxIntroduction = 1 << 20
 )
 
@@ -67,8 +71,8 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 	if who.Kind != pki.KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
 		return nil, fmt.Errorf("invalid introduction of server %q at %q: a server may announce only its own valid address", caller.ServerID, caller.Address)
 	}
-	// A confined server is not a catalog endpoint. Saving its announcements would let it keep the
-	// member's lock held with disk writes.
+	// Do not save the address of a confined server. It is not a catalog endpoint, and it could
+	// otherwise force repeated disk writes, during which the member's lock is held.
 	if !who.Confined && !i.RecordedAsConfined(who.ID) {
 		if err := i.Learn(caller, false); err != nil {
 			return nil, err
@@ -141,8 +145,8 @@ func introductionError(hostPort string, err error) error {
 	return fmt.Errorf("no server of this cluster responds at %s: %w", hostPort, err)
 }
 
-// Seek repeatedly introduces this server to the saved servers and to those that they report, until
-// ctx is done.
+// Seek repeatedly exchanges addresses with the servers saved in server.json, and with the servers
+// that those report, until ctx is done.
 func (i *Introducer) Seek(ctx context.Context) {
 	hints := map[string]identity.Endpoint{}
 	for ctx.Err() == nil {
@@ -161,7 +165,7 @@ func (i *Introducer) Seek(ctx context.Context) {
 		calls.SetLimit(maxConcurrentIntroductions)
 		for _, w := range hints {
 			calls.Go(func() error {
-				if w.ServerID == "" || w.ServerID == i.Identity().ServerID { // A hint must not be mistaken for an operator's request.
+				if w.ServerID == "" || w.ServerID == i.Identity().ServerID { // introduce would treat an empty ID as an operator's request and accept any server.
 					return nil
 				}
 				res, err := i.introduce(ctx, w.APIAddress(), w.ServerID)
@@ -182,9 +186,9 @@ func (i *Introducer) Seek(ctx context.Context) {
 	}
 }
 
-// IntroduceToLostServers repeatedly introduces this server to lost servers until ctx is done. They
-// may be unable to find the catalog because the voters' addresses have changed. It runs on the
-// leader.
+// IntroduceToLostServers repeatedly sends this server's address to the servers that have no lease,
+// until ctx is done. They may be unable to find the catalog because the voters' addresses have
+// changed. It runs on the leader.
 func (i *Introducer) IntroduceToLostServers(ctx context.Context, view *catalog.View) error {
 	for ctx.Err() == nil {
 		st := view.State()

@@ -21,11 +21,12 @@ import (
 // refusalObserver records in the credentials that a voter has refused this server as removed or confined.
 type refusalObserver struct{ creds *pki.Credentials }
 
-// A server without the vote role is confined (docs/decisions/0053 and 0066). No voter's etcd accepts
-// its certificate as a peer's, and it reaches the catalog only through package confined's typed calls.
+// A server without the vote role is confined (docs/decisions/0053 and 0066). No voter's etcd
+// accepts its certificate on the peer port, and it reaches the catalog only through the RPCs in
+// package confined.
 
 // ErrConfined rejects a confined server's direct request to the catalog's etcd. It also signals to
-// a server that has just lost the vote role that it must use the typed calls.
+// a server that has just lost the vote role that it must use the RPCs in package confined.
 var ErrConfined = status.Error(codes.PermissionDenied, "a server without the vote role has no direct access to the catalog's etcd")
 
 // observeStream is a grpc.StreamClientInterceptor that detects ErrConfined.

@@ -48,7 +48,8 @@ func ReaddressMembers(data string, urls map[string]string) error {
 	return nil
 }
 
-// changeMembers updates the members' peer URLs. If any of them changes, it calls before first.
+// changeMembers updates the members' peer URLs. If any URL changes, it calls the before callback
+// ahead of writing to the database.
 func changeMembers(db *bbolt.DB, urls map[string]string, before func(appliedState) error) error {
 	changed := map[string][]byte{}
 	at := appliedState{members: &raftpb.ConfState{}}

@@ -39,9 +39,9 @@ const (
 	// etcdSnapshotEntries and CatchUpEntries limit the Raft log that etcd keeps in memory.
 	etcdSnapshotEntries = 5000
 	CatchUpEntries      = 1000
-	// etcdWindow is gRPC's static flow control window in bytes. With a dynamic window, gRPC follows
-	// every message with a ping, and the ping's acknowledgement makes silenceWatch probe the
-	// server.
+	// etcdWindow is gRPC's static flow control window in bytes. With a dynamic window, gRPC sends a
+	// ping after every message. The acknowledgement of such a ping is a write that gets no
+	// response, which would make silenceWatch probe the server.
 	etcdWindow = 4 << 20
 )
 
@@ -80,7 +80,7 @@ type Server struct {
 	Embedded *embed.Etcd
 	// closePeers closes the peer port.
 	closePeers func()
-	// Local and Leases access this member in process. They serve the typed calls.
+	// Local and Leases access this member in process. The gateway for confined servers uses them.
 	Local  *catalog.Store
 	Leases etcdserverpb.LeaseServer
 	// stopping cancels the clients' streams.

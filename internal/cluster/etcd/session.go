@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// TypedCalls returns the client to use in place of etcd, or nil if this server is not confined.
+// ConfinedClient returns the client to use in place of etcd, or nil if this server is not confined.
 func (p *Session) TypedCalls() *confined.Client {
 	if !p.Credentials.Confined() {
 		return nil
@@ -24,7 +24,7 @@ func (p *Session) TypedCalls() *confined.Client {
 	return confined.NewClient(p.Client.ActiveConnection())
 }
 
-// remote adapts TypedCalls for catalog.OpenConfinable.
+// remote adapts ConfinedClient for catalog.OpenConfinable.
 func (p *Session) remote() catalog.Remote {
 	if c := p.TypedCalls(); c != nil {
 		return c

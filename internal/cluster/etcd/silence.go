@@ -21,8 +21,8 @@ const (
 
 // silenceWatch closes connections to hung servers, whose kernel still accepts data while the
 // process does not respond. gRPC's keepalive needs 13 seconds to detect that, because it pings at
-// most every ten. Until then, every third request would go to the hung server, and its watches
-// would deliver nothing.
+// most every 10 seconds. Until then, with three voters, every third request would go to the hung
+// server, and watches on that server would deliver nothing.
 //
 // Silence alone is not proof, because etcd may be slow or the data may need no response.
 // silenceWatch therefore probes the same address with a second connection. A live server completes
@@ -137,7 +137,7 @@ func (c *watchedConn) probe() {
 	defer c.probes.Done()
 	switch alive := c.watch.alive(c.probeCtx, c.address); {
 	case c.probeCtx.Err() != nil:
-	case alive || c.reads.Load() != reads: // A busy server may respond late, and complete a handshake even later.
+	case alive || c.reads.Load() != reads: // Any data that arrived during the probe also proves that the server is alive; a busy server may be slower to complete a handshake.
 		c.rearm()
 	default:
 		_ = c.Conn.Close() // Pending reads and writes return the error.

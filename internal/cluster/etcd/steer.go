@@ -13,14 +13,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file steers the lease renewals of a large cluster to the etcd leader. A follower forwards
-// each renewal in a separate HTTP request, and opens a TLS connection for each concurrent one.
-// After an election there would be thousands.
+// This file redirects the lease renewals of a large cluster to the etcd leader. A follower forwards
+// each renewal in a separate HTTP request, and opens a TLS connection for each concurrent request.
+// After an election it would open thousands.
 
 const (
-	// RenewalKey is the metadata key that marks a lease renewal stream. A normal renewal is steered
-	// to the leader, and an urgent one is not. RenewalGranted means that the lease was just
-	// granted, so a leader is known to exist.
+	// RenewalKey is the gRPC metadata key that marks a lease renewal stream, and the other
+	// constants are its values. A RenewalNormal stream may be redirected to the leader, and a
+	// RenewalUrgent stream is served by a follower at first. RenewalGranted is like RenewalNormal
+	// for a lease that was just granted, so a leader is known to exist.
 	RenewalKey                                   = "argon-renewal"
 	RenewalNormal, RenewalGranted, RenewalUrgent = "unhurried", "granted", "in-a-hurry"
 	// maxForwarded is the number of servers for which a follower forwards renewals without
@@ -65,7 +66,8 @@ type steeredStream struct {
 	grpc.ServerStream
 	*steering
 	granted bool
-	// owed is the number of further renewals that are forwarded unconditionally.
+	// unconditional is the number of further renewals that are forwarded without considering a
+	// redirect.
 	owed int
 	// stopRelease cancels the automatic release of the stream's slot when the stream ends. It is
 	// nil if the stream holds no slot.
@@ -97,7 +99,7 @@ func (r *steeredStream) RecvMsg(m any) error {
 // redirect ends the stream once a leader exists, unless this voter has become the leader. During an
 // election, servers wait here at no cost. Polling the voters would take CPU time from the election.
 func (r *steeredStream) redirect() error {
-	if r.granted { // Much of the lease's TTL may have elapsed during the grant.
+	if r.granted { // Do not wait for a leader: much of the lease's TTL may have elapsed during the grant.
 		return io.EOF
 	}
 	for {

@@ -52,8 +52,8 @@ func TestSteering(t *testing.T) {
 	}
 }
 
-// TestSteeringInAnElection checks that no server is redirected during an election, and that a voter
-// that wins serves the servers that were waiting on it.
+// TestSteeringInAnElection checks that no lease renewal is redirected during an etcd election, and
+// that the voter that wins then serves the renewals that were waiting on it.
 func TestSteeringInAnElection(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers []error

@@ -36,7 +36,7 @@ type Server struct {
 	// Endpoints lists the last known etcd endpoints: the voters first, followed by servers that may
 	// have become voters since.
 	Endpoints []string `json:"endpoints"`
-	// Servers lists the servers behind those endpoints, with their addresses.
+	// Servers lists the IDs, names and addresses of the servers that Endpoints is derived from.
 	Servers []Endpoint `json:"servers,omitempty"`
 }
 
@@ -169,7 +169,7 @@ func (d Dir) SaveIdentity(id *Server) error {
 	}
 	b = append(b, '\n')
 	if is, err := os.ReadFile(d.identityFile()); err == nil && bytes.Equal(is, b) {
-		return nil // Starting must not require free disk space.
+		return nil // Skip the write, so that a server can start with a full disk.
 	}
 	if err := renameio.WriteFile(d.identityFile(), b, 0o644); err != nil {
 		return fmt.Errorf("write server identity: %w", err)
@@ -252,7 +252,8 @@ func Certify(d Dir, ca *pki.CA, s *argonv1.Server, now time.Time) (*pki.Credenti
 
 const successionFile = "succession.pem"
 
-// SaveSuccessions saves the succession certificates that prove the cluster's incarnation.
+// SaveSuccessions saves the cluster's succession certificates, which prove to peers which recovery
+// of the cluster this server belongs to.
 func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
 	if len(c.GetSuccessionCertificatesPem()) == 0 {
 		return nil

@@ -56,8 +56,9 @@ func EndpointOf(s *argonv1.Server) Endpoint {
 	}
 }
 
-// EtcdURLs returns the URLs at which to look for etcd. It excludes confined servers, which could
-// name or relay to another port of a voter, such as the app etcd, that has the same certificate.
+// EtcdURLs returns the URLs at which to look for etcd. It excludes confined servers. A voter uses
+// the same certificate on all its ports, so a confined server could announce, or relay connections
+// to, another port of a voter, such as that of the app etcd.
 func EtcdURLs(servers []Endpoint) []string {
 	var urls []string
 	for _, s := range servers {

@@ -79,8 +79,8 @@ func (d Dir) ResumeStaged() error {
 			}
 		}
 	}
-	// The marker records that no old file remains. The new files are moved only after it is
-	// written.
+	// The "cleared" marker file records that no old file remains. The new files are moved only
+	// after it is written.
 	if err := errors.Join(kept.Sync(), d.Sync(), renameio.WriteFile(from.Path("cleared"), nil, 0o600)); err != nil {
 		return fmt.Errorf("back up old identity: %w", err)
 	}
@@ -98,7 +98,8 @@ func (d Dir) installCommitted(from Dir) error {
 	if err := d.Sync(); err != nil {
 		return err
 	}
-	// Remove the marker of pending work first, because the rest of the removal may be interrupted.
+	// Remove the "kept" file first, because it marks the replacement as unfinished and the rest of
+	// the removal may be interrupted.
 	if err := os.Remove(from.Path("kept")); err != nil {
 		return fmt.Errorf("install new identity: %w", err)
 	}

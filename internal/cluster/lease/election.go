@@ -27,10 +27,10 @@ type Election struct {
 	Log  *slog.Logger
 }
 
-// This file implements leader election (docs/decisions/0065). Any eligible server takes the
-// leadership if it is vacant. The server whose etcd member wins an etcd election takes it even if
-// it is held, so a failed leader is replaced right after etcd's election and not one lease TTL
-// later.
+// This file implements leader election (docs/decisions/0065). Any eligible server takes the cluster
+// leadership if it is vacant. The server whose etcd member wins an etcd election takes the cluster
+// leadership even if another server holds it. A failed leader is therefore replaced right after
+// etcd's election instead of one lease TTL later.
 
 // LeaderKey holds the leader's server ID and is attached to its lease. It is outside the catalog's
 // records, because no view needs it.
@@ -60,8 +60,9 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 		return err
 	}
 	errLog := loop.ErrorLog{Log: e.Log, Message: "leader election failed; retrying"}
-	// claimed is the etcd term in which this server last won. It preempts another leader only once
-	// per term, so that the other server can stay leader if this one's work fails.
+	// claimed is the etcd term in which this server last became the leader. This server preempts
+	// another leader only once per term, so that if it steps down after a failure, its successor
+	// can stay the leader.
 	var claimed uint64
 	for ctx.Err() == nil {
 		pause := electionRetryInterval
@@ -70,7 +71,8 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 			return nil
 		}
 		term, elected := e.Term()
-		// A request that is stuck on the failed voter must not delay its successor.
+		// Cancel the attempt when etcd's leader changes, so that a request that is stuck on the
+		// failed voter does not delay the takeover.
 		attempt, end := loop.UntilClosed(ctx, elected)
 		won, err := Campaign(attempt, p, lease, term > claimed)
 		end()
@@ -82,7 +84,7 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 			claimed = max(claimed, term)
 			if err := e.runAsLeader(ctx, p, lease, won, fn); err != nil && ctx.Err() == nil {
 				e.Log.Warn("leader loop failed; stepping down", "err", err)
-				term, _ = e.Term() // At the time of the election, etcd still reported the previous term.
+				term, _ = e.Term() // Read the term again, because etcd still reported the previous term at the time of the election.
 				claimed, pause = max(claimed, term), stepDownDelay
 			}
 			resign(ctx, p, lease)
@@ -133,8 +135,9 @@ func readLeader(ctx context.Context, p *etcd.Session) (leaderRecord, error) {
 	return l, nil
 }
 
-// Campaign tries to become the leader, and returns the revision at which it won. It preempts
-// another leader only if claim is set. Otherwise it waits for the leader to change, and returns 0.
+// Campaign tries to become the leader, and returns the revision at which it won, or 0 if it did
+// not. If another server is the leader, Campaign preempts it if claim is set, and otherwise waits
+// for the leader key to change.
 func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, claim bool) (won int64, err error) {
 	l, err := readLeader(ctx, p)
 	if err != nil {

@@ -166,7 +166,8 @@ type Tenant struct {
 	// Client and Store access the cluster's catalog.
 	Client *clientv3.Client
 	Store  *catalog.Store
-	// Typed makes the calls of a confined server. It is nil for other servers.
+	// Typed is the client for the RPCs that a confined server uses instead of the etcd API. It is
+	// nil for other servers.
 	Typed *confined.Client
 	// Settings are the cluster's settings, and Servers is its number of servers.
 	Settings *argonv1.Settings
@@ -197,9 +198,9 @@ func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until
 		return err
 	}
 	times := timesOf(p.Cluster.GetSettings())
-	// The normal lease's margin is sufficient, because it is the time needed to stop guests. The
-	// TTL must not be shorter than an earlier one, or the lease would expire before the guests are
-	// stopped.
+	// Keep the normal lease's margin, because the time needed to stop guests does not depend on the
+	// TTL. The TTL must not be shorter than any earlier one, or the lease could expire before the
+	// guests are stopped.
 	times.ttl = h.lease.recordTTL(max(times.ttl, d.Round(time.Second)))
 	k := h.newRenewer(p, times, onRenewed)
 	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
@@ -214,7 +215,8 @@ const holdTimeout = time.Second
 type leaseRenewer struct {
 	client *clientv3.Client
 	leases etcdserverpb.LeaseClient
-	// typed returns the calls that a confined server uses, and nil otherwise. It may be nil.
+	// typed returns the client for a confined server's RPCs, or nil if the server is not confined.
+	// The function itself may be nil.
 	typed    func() *confined.Client
 	store    *catalog.Store
 	lease    *leaseState

@@ -17,8 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
-// This file implements a single lease renewal. The etcd client's own keep-alive does not report
-// when it sent a request.
+// This file implements a single lease renewal. The etcd client's own keep-alive cannot be used,
+// because it does not report when it sent a request, and the lease deadline is measured from that
+// time.
 
 // renewalStream is a stream that is reused for renewals as long as they succeed. A new stream for
 // each renewal would cost the voters several times as much.
@@ -84,7 +85,7 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 			}
 			if errors.Is(a.err, io.EOF) && redirects < maxRedirects {
 				redirects++
-				next.Reset(0) // A redirect means that there is a leader.
+				next.Reset(0) // Retry immediately, because a redirect shows that there is a leader.
 				continue
 			}
 			k.log.Debug("lease renewal failed", "err", a.err)
@@ -161,7 +162,8 @@ func (r *renewalStream) renew(leases etcdserverpb.LeaseClient, id clientv3.Lease
 	return err
 }
 
-// confinableLeases renews with the typed call while this server is confined.
+// confinableLeases is a lease client that uses the RenewLease RPC instead of etcd's keep-alive
+// while this server is confined.
 type confinableLeases struct {
 	etcdserverpb.LeaseClient
 	typed func() *confined.Client

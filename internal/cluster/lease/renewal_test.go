@@ -17,7 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// redirecting stands for a voter that responds immediately, and redirects all but urgent renewals.
+// redirecting is a special delay that simulates a voter that responds immediately, and redirects
+// all but urgent renewals.
 const redirecting = -1
 
 // slowVoters respond to renewals in round-robin order, each after its own delay.

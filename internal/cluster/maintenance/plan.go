@@ -30,8 +30,8 @@ type load struct {
 	// history is set if there are revisions to compact. cooledDown is set if enough time has passed
 	// since the last compaction.
 	history, cooledDown bool
-	// counted is set if there was a write since the last compaction. Until then, etcd counts freed
-	// pages as used.
+	// counted is set if there was a write since the last compaction. Until such a write, etcd
+	// reports the freed pages as used.
 	counted bool
 	// recounts is the number of recount steps since the last compaction.
 	recounts int
@@ -72,12 +72,13 @@ func (s maintenanceStep) String() string {
 	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind], s.reason)
 }
 
-// planMaintenance returns the next step.
+// planMaintenance returns the next maintenance step.
 //
-// History is retained for lagging watches while there is space (see etcdHistory), and is compacted
-// when half of the quota is used. If that does not help, the catalog rejects new records at 90%.
-// The last 10% is reserved for deletions, leases and observed state. etcd's own limit is twice the
-// quota. It is not reached, because it applies to the file size and etcd reuses free pages first.
+// Old revisions are retained for lagging watches while there is space (see etcdHistory), and are
+// compacted when half of the quota is used. If that does not free enough, the catalog rejects new
+// records at 90% of the quota. The last 10% is reserved for deletions, leases and observed state.
+// etcd's own limit is set to twice the quota. That limit is not reached, because it applies to the
+// file size and etcd reuses free pages first.
 func planMaintenance(l load) maintenanceStep {
 	for _, step := range []func() maintenanceStep{l.compaction, l.marking, l.defragmentation, l.disarming, l.recounting} {
 		if s := step(); s.kind != noMaintenance {
@@ -112,7 +113,7 @@ func (l load) compaction() maintenanceStep {
 func (l load) marking() maintenanceStep {
 	used := l.used()
 	switch {
-	case l.alarm: // No marker can be written.
+	case l.alarm: // The full marker cannot be written while the alarm blocks writes.
 	case !l.full && l.diskFull:
 		return maintenanceStep{kind: markFull, reason: "the file system of the only voter's data directory is full"}
 	case !l.full && used >= l.quota/10*9:
@@ -123,10 +124,11 @@ func (l load) marking() maintenanceStep {
 	return maintenanceStep{}
 }
 
-// defragmentation shrinks a database file that is mostly free or that blocks etcd's writes. It
-// handles one member at a time, and only when all members respond. The leader goes last, after it
-// has transferred leadership. A defragmentation that would take long is left to the voter's next
-// start (see bootstrapDefragThreshold), because free pages are harmless and are reused.
+// defragmentation returns the step that shrinks a database file that is mostly free or whose size
+// blocks etcd's writes. It handles one member at a time, and only when all members respond. The
+// leader goes last, after it has transferred leadership. A defragmentation that would take long is
+// left to the voter's next start (see bootstrapDefragThreshold), because free pages are harmless
+// and are reused.
 func (l load) defragmentation() maintenanceStep {
 	if !l.complete {
 		return maintenanceStep{}
@@ -165,9 +167,9 @@ func (l load) shouldDefragment(m memberLoad, others bool) bool {
 // fits reports whether a member's file is well below etcd's limit.
 func (l load) fits(m memberLoad) bool { return m.size < etcd.HardQuota(l.quota)/10*9 }
 
-// disarming clears the alarm when there is space. It also clears it once after all history has been
-// compacted, because etcd notices the freed space only after a write. If there is still no space,
-// the next write raises the alarm again.
+// disarming returns the step that clears etcd's NOSPACE alarm when there is space. It also clears
+// the alarm once after all history has been compacted, because etcd notices the freed space only
+// after a write. If there is still no space, the next write raises the alarm again.
 func (l load) disarming() maintenanceStep {
 	switch {
 	case !l.alarm || !l.complete:
@@ -183,8 +185,9 @@ func (l load) disarming() maintenanceStep {
 // concurrent reads.
 const maxRecounts = 10
 
-// recounting forces a write. Pages freed by a compaction count as used until later database
-// transactions have committed, and an idle cluster with a full catalog makes none.
+// recounting returns the step that forces a write, so that etcd updates its usage. Pages freed by a
+// compaction count as used until later database transactions have committed, and an idle cluster
+// with a full catalog commits none.
 func (l load) recounting() maintenanceStep {
 	if l.full && !l.alarm && !l.diskFull && !l.history && l.recounts < maxRecounts {
 		return maintenanceStep{kind: recount, reason: "freed pages may still count as used"}

@@ -35,8 +35,8 @@ type Runner struct {
 }
 
 const (
-	// Interval is how often the size of the local etcd is checked, which is cheap. Every
-	// fullCheckEvery checks, all members are queried.
+	// Interval is how often the size of the local etcd member is checked, which is cheap. One check
+	// in every fullCheckEvery also queries the other members.
 	Interval       = 500 * time.Millisecond
 	fullCheckEvery = 120
 	// minCompactInterval is the minimum time between compactions that are triggered by a full
@@ -48,9 +48,10 @@ const (
 	defragTimeout = 5 * time.Minute
 )
 
-// Run keeps the catalog and the app etcd within their quotas until ctx is done. Every server runs
-// it, and the server with the etcd leader does the work. That need not be the cluster leader, which
-// cannot be elected while etcd rejects writes. An etcd leader exists whenever there is quorum.
+// Run keeps the catalog and the app etcd within their quotas until ctx is done. Every server calls
+// Run, but only the server whose member is the etcd leader does the work. The work is not tied to
+// the cluster leader, because none can be elected while etcd rejects writes, whereas an etcd leader
+// exists whenever there is quorum.
 func (r *Runner) Run(ctx context.Context, view *catalog.View) error {
 	p, err := r.Session()
 	if err != nil {
@@ -148,8 +149,8 @@ type maintainer struct {
 	etcd   *etcd.Server
 
 	checks int
-	// before and now are etcd's revisions at the previous and the current check. Only lagging
-	// clients need the history that is older than before.
+	// before and now are etcd's revisions at the previous and the current check. Revisions up to
+	// the one in before may be compacted, because only lagging clients still need them.
 	before, now int64
 	// compacted is the revision of the last compaction, and compactedAt is its time on the boottime
 	// clock. floor is the number of bytes in use after it.
@@ -273,7 +274,7 @@ func (u *maintainer) execute(ctx context.Context, step maintenanceStep) error {
 	return nil
 }
 
-// compact removes the history from before the previous check.
+// compact discards the revisions that are older than the previous check.
 func (u *maintainer) compact(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, defragTimeout)
 	defer cancel()

@@ -109,7 +109,8 @@ func (m *Manager) appEtcdConfig(st *catalog.State) etcd.Config {
 }
 
 // appClusterIfStable returns the app etcd's cluster for the leader to reconcile. It returns nil
-// while the catalog's voters are changing, because the app etcd follows them.
+// while the catalog's voters are changing, because the app etcd's members are chosen from those
+// voters.
 func (m *Manager) appClusterIfStable(p *etcd.Session, st *catalog.State) (*etcdCluster, error) {
 	voters := 0
 	for s := range st.Servers.Values() {
@@ -198,11 +199,12 @@ func (m *Manager) startExistingAppEtcd(ctx context.Context, st *catalog.State, c
 	return m.Apps.Start(context.WithoutCancel(ctx), config)
 }
 
-// bootstrapAppEtcd starts the app etcd as a single member and records its member ID. No client uses
-// it before that.
+// bootstrapAppEtcd starts the app etcd as a single member and records its member ID. No client
+// connects until the ID is recorded.
 //
-// An etcd that is stopped before it has persisted its first member never elects a leader. It is
-// therefore recorded only once it is ready, and the data of an earlier attempt is discarded.
+// An etcd that is stopped before it has persisted its first member never elects a leader. The
+// member ID is therefore recorded only once etcd is ready, and the data of an earlier attempt is
+// discarded.
 func (m *Manager) bootstrapAppEtcd(ctx context.Context, p *etcd.Session, config etcd.Config) error {
 	running, _ := m.Apps.ID()
 	if running == 0 {
@@ -231,7 +233,7 @@ func (m *Manager) bootstrapAppEtcd(ctx context.Context, p *etcd.Session, config 
 	if err != nil || mine {
 		return err
 	}
-	return m.Apps.Remove() // Another server was chosen to bootstrap it.
+	return m.Apps.Remove() // Another server was chosen to bootstrap the app etcd, so discard this member.
 }
 
 // HasKeys reports whether an app has stored any key. It does not start the app etcd.

@@ -146,9 +146,11 @@ func hasLearner(members []member) bool {
 }
 
 // membersOf maps etcd members to servers. A member that has started is identified by its name,
-// which is the server's ID. Before that, it is identified by the record or by the peer URL that it
-// was added with. updatedURLs holds the URLs that were already set for members that have moved. It
-// is needed because the list reflects only the knowledge of the member that served it.
+// which is the server's ID. A member that has not is identified by the member ID in a server's
+// record, or by the peer URL that it was added with.
+//
+// updatedURLs holds the peer URLs that have already been set for members whose address changed. The
+// list alone does not show that, because it reflects only what the member that served it knows.
 func (a *etcdCluster) membersOf(list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], told map[uint64]string) []member {
 	byPeer, byMember := make(map[string]string, servers.Len()), make(map[uint64]string, servers.Len())
 	for id, s := range servers.All() {
@@ -191,7 +193,7 @@ func (l *voterLeader) candidates(st *catalog.State) []candidate {
 				since = now
 				l.missing[id] = now
 			}
-			// Zero would mean that the server is present.
+			// downFor must be positive, because zero means that the server has a lease.
 			e.downFor = max(now-since, 1)
 		}
 		all = append(all, e)

@@ -224,7 +224,8 @@ func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *cat
 }
 
 // join starts etcd as the member that was added for this server. The peers come from etcd's member
-// list, because one of them may belong to a removed server that is handing its vote to this one.
+// list instead of the catalog, because one of them may belong to a removed server that this server
+// is replacing as a voter.
 func (a *etcdCluster) join(ctx context.Context, p *etcd.Session, members []*etcdserverpb.Member, own uint64) error {
 	var peers []string
 	for _, one := range members {
@@ -238,7 +239,7 @@ func (a *etcdCluster) join(ctx context.Context, p *etcd.Session, members []*etcd
 	}
 	c := a.config
 	c.Peers, c.Joining = strings.Join(peers, ","), true
-	// The context must not be canceled, because etcd retains it.
+	// etcd keeps using the context after Start returns, so it must not be canceled.
 	return a.local.Start(context.WithoutCancel(ctx), c)
 }
 

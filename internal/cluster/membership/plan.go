@@ -81,12 +81,11 @@ func (s voterStep) String() string {
 
 // planVoters returns the next step towards the desired set of voters.
 //
-// A new voter is added as a learner, which does not count towards quorum until it has caught up.
-// All learners are added before the first is promoted, because etcd rejects new members for a while
-// after a promotion, and an even number of voters should be short-lived. Likewise, a lost voter is
-// removed before its replacement is added, because etcd rejects new members while one is
-// unreachable. No step is taken that would leave the voters that are known to be alive without
-// quorum.
+// A new voter is first added as a learner, which does not count towards quorum until it has caught
+// up. All learners are added before the first is promoted, because etcd rejects new members for a
+// while after a promotion, and an even number of voters should be short-lived. A lost voter is
+// removed before its replacement is added, because etcd rejects new members while a member is
+// unreachable. planVoters never returns a step after which the live voters would lack quorum.
 func planVoters(e planInput) voterStep {
 	for _, step := range []func() voterStep{e.readdressing, e.dropLearner, e.removal, e.addition, e.promotion} {
 		if s := step(); s.kind != noStep {
@@ -135,9 +134,9 @@ func (e planInput) hasSuccessor() bool {
 	})
 }
 
-// handsOver reports whether a drained voter is to be replaced: quorum depends on drained voters, and an
-// undrained server can vote instead. The membership must be complete and healthy, so that only one voter
-// is replaced at a time.
+// shouldReplaceDrained reports whether a drained voter should be replaced. That is the case if
+// quorum depends on drained voters and an undrained server can vote instead. All desired voters
+// must also exist and be alive, so that only one voter is replaced at a time.
 func (e planInput) handsOver() bool {
 	voters, staying := e.voters(), 0
 	for _, m := range voters {
@@ -277,7 +276,7 @@ func (e planInput) hasQuorumWithout(without member) bool {
 func (e planInput) addition() voterStep {
 	learners := len(e.learners())
 	best := e.best()
-	// A second voter without a third would reduce availability.
+	// canGrow prevents adding a second voter without a third, which would reduce availability.
 	if best == nil || learners >= min(e.missing(), etcd.MaxLearners) || !e.canGrow() {
 		return voterStep{}
 	}

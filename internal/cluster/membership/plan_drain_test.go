@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// The vote of a drained server moves only if quorum depends on it and another server can take it.
+// TestDrainedVoterIsReplaced checks that a drained voter is replaced only if quorum depends on it
+// and another server can become a voter.
 func TestDrainedVoterIsReplaced(t *testing.T) {
 	for name, c := range map[string]struct{ servers, voters, drained, away, want string }{
 		"the only voter of two":        {servers: "ab", voters: "a", drained: "a", want: "b"},

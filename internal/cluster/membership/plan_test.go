@@ -132,7 +132,7 @@ func TestPlanVotersProperties(t *testing.T) {
 	})
 }
 
-// votersWorld simulates a cluster in which every step succeeds.
+// voterSimulation simulates a cluster in which every step succeeds.
 type votersWorld struct {
 	t      *rapid.T
 	e      planInput
@@ -166,7 +166,7 @@ func (w *votersWorld) alive() int {
 func (w *votersWorld) step() bool {
 	before := w.alive() > len(w.e.voters())/2
 	if !before {
-		return false // etcd would not respond.
+		return false // Without quorum, etcd would not respond.
 	}
 	s := planVoters(w.e)
 	switch s.kind {

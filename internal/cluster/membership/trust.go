@@ -17,8 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file makes a server trust the CAs in the cluster record. Connections look them up at each
-// handshake. etcd reads them only at startup, so it is restarted on one server at a time.
+// This file makes a server trust the CAs in the cluster record. The server's own TLS connections
+// look up the trusted CAs at each handshake. etcd reads them only at startup, so etcd is restarted,
+// one server at a time.
 
 // restartLeaderTimeout is how long a restarted etcd may be without a leader before the rolling
 // restart continues.
@@ -78,8 +79,8 @@ func (m *Manager) updateTrust(creds *pki.Credentials, c *argonv1.Cluster) error 
 	return nil
 }
 
-// mayRestart reports whether it is this server's turn to restart its etcd. That requires that all
-// other members are alive, and that those with lower IDs have already restarted.
+// mayRestart reports whether it is this server's turn to restart its etcd. All other members must
+// be alive, and those with lower server IDs must already have restarted.
 func mayRestart(st *catalog.State, self string) bool {
 	for id, s := range st.Servers.All() {
 		runs := s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER

@@ -50,8 +50,8 @@ type Clients struct {
 	clients map[string]*peerClient
 }
 
-// NewClients returns clients for the servers that the function server finds by ID. config returns
-// the TLS configuration that authenticates one server.
+// NewClients returns a Clients. The server function looks up a server's record by ID, and config
+// returns the TLS configuration that authenticates a given server.
 func NewClients(server func(id string) *argonv1.Server, config func(serverID string, protocols ...string) *tls.Config) *Clients {
 	return &Clients{server: server, config: config, links: dataLinks{now: time.Now}}
 }

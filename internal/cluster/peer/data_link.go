@@ -50,8 +50,9 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	if err != nil || !refused {
 		return conn, err
 	}
-	// Try the data address again. A starting server accepts no connection until it listens on both
-	// addresses (see dataport.Port.Serve).
+	// Try the data address again, because it may have been refused only while the server was
+	// starting. A server accepts no connection until it listens on both addresses (see
+	// dataport.Port.Serve), so it must be listening on both by now.
 	better, err := dial(link, linkTimeout)
 	if err != nil {
 		return conn, nil

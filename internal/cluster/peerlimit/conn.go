@@ -14,8 +14,8 @@ const (
 )
 
 // conn counts the bytes that gRPC buffers for each stream of a connection. Interceptors cannot do
-// that alone: gRPC buffers a request before they run, and a response after they have returned. So
-// conn follows the HTTP/2 frame headers in both directions.
+// that alone, because gRPC buffers a request before they run, and a response after they have
+// returned. conn therefore parses the HTTP/2 frame headers in both directions.
 type conn struct {
 	net.Conn
 	raw      net.Conn
@@ -86,7 +86,8 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// open starts to count a stream that holds n bytes, unless that exceeds one of the given limits.
+// open starts counting a stream that holds n bytes. It returns false if that would exceed one of
+// the given limits.
 func (c *conn) open(stream uint32, n, maxRequests, maxBytes int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,7 +102,8 @@ func (c *conn) open(stream uint32, n, maxRequests, maxBytes int) bool {
 	return true
 }
 
-// hold counts n more bytes for a stream. Over the limit, it breaks the connection and returns false.
+// hold counts n more bytes for a stream. If that exceeds the limit, it closes the underlying
+// connection and returns false.
 func (c *conn) hold(stream uint32, n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

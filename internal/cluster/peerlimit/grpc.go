@@ -20,20 +20,24 @@ const (
 	maxHeaderBytes = 64 << 10
 	// messagePrefix is the length of the header that gRPC puts before each message.
 	messagePrefix = 5
-	// maxRunning is how many unary handlers run at once for one server; others wait. A response
-	// is only counted after it has been built.
+	// maxRunning is the maximum number of unary handlers that run concurrently for one calling
+	// server; further requests wait. It is needed because a response counts towards the byte limit
+	// only after it has been built.
 	maxRunning = 64
 	// priorityReserve is how many priority requests a server may have beyond Limits.Requests.
 	priorityReserve = 64
 )
 
-// Unavailable makes clients retry, at another server if they know one.
+// errRefused has the code Unavailable, which makes clients retry, at another server if they know
+// one.
 var errRefused = status.Error(codes.Unavailable, ErrExceeded.Error())
 
-// GRPC limits the servers that call a gRPC server. Its exported fields are required.
+// GRPC enforces per-server limits on the callers of a gRPC server. Its exported fields are
+// required.
 //
-// A new request is refused when its server has Requests in progress or holds half of Bytes. A
-// connection is closed when the requests that were admitted exceed Bytes.
+// A new request is refused if the calling server already has Limits.Requests requests in progress,
+// or holds half of Limits.Bytes. A connection is closed if the requests that were already admitted
+// grow beyond Limits.Bytes.
 type GRPC struct {
 	Limits
 	// Peer returns the ID of a connection's peer, and a function that reports whether the limits
@@ -41,7 +45,8 @@ type GRPC struct {
 	Peer func(tls.ConnectionState) (serverID string, limited func() bool)
 	// Priority reports whether a method is still admitted when other requests are refused.
 	Priority func(method string) bool
-	// Pending counts connections until their TLS handshake, which must require a certificate, is done.
+	// Pending counts each connection until its TLS handshake is done. The handshake must require a
+	// client certificate.
 	Pending *Pending
 
 	usage
@@ -89,7 +94,8 @@ type request struct {
 
 type requestKey struct{}
 
-// admit runs in the goroutine that reads the connection, directly after a request's headers.
+// admit accepts or refuses a new request. It runs on the goroutine that reads the connection,
+// directly after the request's headers have been read.
 func (g *GRPC) admit(ctx context.Context, info *tap.Info) (context.Context, error) {
 	p, _ := peer.FromContext(ctx)
 	c := p.LocalAddr.(connAddr).conn
@@ -136,7 +142,8 @@ func countStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle
 	return handler(srv, ss)
 }
 
-// countedStream stops counting a message when the handler receives it, and starts when it sends one.
+// countedStream keeps a stream's byte count up to date. An incoming message stops counting when the
+// handler receives it, and an outgoing message starts counting when the handler sends it.
 type countedStream struct {
 	grpc.ServerStream
 	request

@@ -9,11 +9,12 @@ import (
 	"sync"
 )
 
-// HTTP limits the servers that call an HTTP server over TLS. Its exported fields are required.
+// HTTP enforces per-server limits on the callers of an HTTPS server. Its exported fields are
+// required.
 type HTTP struct {
 	Limits
-	// MaxMessage is the size of the largest request message. Handlers read a stream one message at
-	// a time, so a request body counts as no more than that.
+	// MaxMessage is the size in bytes of the largest request message. Handlers read a stream one
+	// message at a time, so a request body counts as at most MaxMessage bytes.
 	MaxMessage int
 	// Limited returns the ID of a connection's peer, and whether the limits apply to it.
 	Limited func(tls.ConnectionState) (serverID string, limited bool)

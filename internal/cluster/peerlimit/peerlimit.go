@@ -1,6 +1,6 @@
 // Package peerlimit bounds the connections, requests and buffered bytes that one untrusted server
-// can hold at a port of another, and the connections of peers that have not authenticated
-// (docs/decisions/0066).
+// can hold at another server's port. It also bounds the connections of peers that have not
+// authenticated (docs/decisions/0066).
 package peerlimit
 
 import (

@@ -21,7 +21,8 @@ import (
 
 var testLimits = Limits{Connections: 2, Requests: 4, Bytes: 1 << 20}
 
-// The tests identify a peer by the server name that it asks for. Only "voter" has no limits.
+// clientTLS returns the configuration of a client with the given ID. The tests use the TLS server
+// name (SNI) to identify a peer. Only the ID "voter" has no limits.
 func clientTLS(id string) *tls.Config { return &tls.Config{ServerName: id, InsecureSkipVerify: true} }
 
 func payload(n int) *wrapperspb.BytesValue { return wrapperspb.Bytes(make([]byte, n)) }

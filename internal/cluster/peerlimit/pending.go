@@ -11,25 +11,28 @@ import (
 const (
 	// ConnectionBytes estimates the memory of a connection before its peer has sent anything.
 	ConnectionBytes = 32 << 10
-	// maxPending lets 5,000 servers connect to three ports at the same instant.
+	// maxPending is the maximum number of unauthenticated connections. It lets 5,000 servers
+	// connect to three ports at the same instant.
 	maxPending = 16384
-	// fairShareBytes is how much one address may hold before its connections are closed first.
+	// fairShareBytes is the share of one IP address. Connections that take an address above it are
+	// the first to be closed.
 	fairShareBytes = 64 * ConnectionBytes
 )
 
 // Pending bounds the connections whose peers have not authenticated, over all ports of a server.
 // Each counts as ConnectionBytes plus the bytes read from it. Pending is safe for concurrent use.
 //
-// A full Pending does not refuse new connections, because idle connections could then lock everybody
-// out. It closes the oldest instead, starting with those of addresses that exceeded a fair share.
-// One address may use the whole capacity while nobody else needs it.
+// A full Pending does not refuse new connections, because idle connections could then lock out all
+// peers. It closes the oldest connections instead, starting with those from addresses that exceeded
+// fairShareBytes. One address may use the whole capacity while no other address needs it.
 type Pending struct {
 	maxBytes int
 
 	mu        sync.Mutex
 	bytes     int
 	byAddress map[string]int
-	// fair and excess hold *PendingConn, oldest first.
+	// fair and excess are queues of *PendingConn, oldest first. A connection moves to excess when
+	// it takes its address above fairShareBytes.
 	fair, excess list.List
 }
 
@@ -101,10 +104,12 @@ func (c *PendingConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Authenticated stops counting the connection. The caller applies the limits of its peer from then on.
+// Authenticated stops counting the connection. From then on, the caller is responsible for applying
+// the authenticated peer's limits.
 func (c *PendingConn) Authenticated() { c.release() }
 
-// Charge counts n more bytes for the connection. That may close it, or others.
+// Charge counts n more bytes for the connection. If that exceeds the capacity, it closes
+// connections, possibly including this one.
 func (c *PendingConn) Charge(n int) {
 	if n <= 0 || c.removed.Load() {
 		return

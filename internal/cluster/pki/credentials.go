@@ -15,18 +15,20 @@ import (
 // concurrent use.
 type Credentials struct {
 	Current atomic.Pointer[Bundle]
-	// Superseded fires when this server encounters a server of a later incarnation.
+	// Superseded fires when a peer proves that the cluster was recovered without this server.
 	Superseded *Signal
 	// Removed fires when a voter rejects this server as removed from the cluster.
 	Removed *Signal
-	// Demoted is set while this server's record confines it. Its certificate follows later.
+	// Demoted is set while this server's record lacks the vote role. The certificate is replaced
+	// with a confined one only later.
 	Demoted atomic.Bool
 }
 
 // Bundle is an immutable snapshot of the credentials.
 type Bundle struct {
-	// Certificate is the server's certificate. Its chain ends with the CA certificates, one of
-	// which a joining server knows by fingerprint, and the succession certificates.
+	// Certificate is the server's certificate. The rest of its chain consists of the CA
+	// certificates, followed by the succession certificates. A joining server verifies one of the
+	// CA certificates by its fingerprint.
 	Certificate tls.Certificate
 	// Identity is the identity in the server's certificate, and Signer is the CA that issued it.
 	Identity Identity
@@ -35,7 +37,8 @@ type Bundle struct {
 	// rotation.
 	Trusted []*x509.Certificate
 	pool    *x509.CertPool
-	// Successions prove the incarnation; see succession.go.
+	// Successions holds the succession certificates, which prove that this server's CA has replaced
+	// earlier ones; see succession.go.
 	Successions [][]byte
 }
 
@@ -49,7 +52,8 @@ func NewCredentials(casPEM, certPEM, keyPEM []byte) (*Credentials, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load server certificate and key: %w", err)
 	}
-	// CheckClock validates the current time separately.
+	// Verify the certificate as of its NotBefore time. CheckClock validates the current time
+	// separately.
 	p, err := NewBundle(own, trusted, nil, own.Leaf.NotBefore)
 	if err != nil {
 		return nil, err

@@ -13,10 +13,11 @@ import (
 	"time"
 )
 
-// This file implements incarnations. A recovered cluster has a new CA, so that no certificate of an
-// earlier incarnation is accepted. After their own certificate, its servers present succession
-// certificates, in which each former CA certifies its successor's key. Only such a proof convinces
-// a server of an earlier incarnation that it has been superseded.
+// This file implements succession certificates. Each recovery starts a new incarnation of the
+// cluster with a new CA, so that no certificate of an earlier incarnation is accepted. In a
+// succession certificate, a former CA certifies the key of the CA that replaced it. Servers present
+// these certificates after their own. A server of an earlier incarnation accepts that it has been
+// superseded only on such proof.
 
 // ErrSuperseded is returned when the cluster was recovered without this server.
 var ErrSuperseded = errors.New("the cluster was recovered without this server")

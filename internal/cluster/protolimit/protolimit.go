@@ -21,7 +21,8 @@ const (
 	Default Elements = 32768
 	// maxDepth limits nesting, because each level takes stack space.
 	maxDepth = 64
-	// commasPerElement allows for the fields of each JSON object.
+	// commasPerElement is the number of commas allowed per element in JSON input, to account for
+	// the fields of each object.
 	commasPerElement = 8
 )
 

@@ -55,11 +55,12 @@ const (
 	// minBackupInterval is the minimum time between two backups. A change to the servers is backed
 	// up after this delay.
 	minBackupInterval = 10 * time.Second
-	// backupDelayPerServer scales that delay with the cluster's size. In a large cluster some
-	// server's record is always changing, and a backup has hundreds of MiB.
+	// backupDelayPerServer scales minBackupInterval with the cluster's size. In a large cluster
+	// some server's record is always changing, and a backup takes hundreds of MiB.
 	backupDelayPerServer = 100 * time.Millisecond
 	// The retention policy keeps the newest keptHourly backups, and the newest backup of each of
-	// keptDaily days. Their total size is limited to keptBytes, but at least two are kept.
+	// the last keptDaily days that have one. Their total size is limited to keptBytes, but at least
+	// two are kept.
 	keptHourly, keptDaily = 24, 7
 	keptBytes             = 256 << 20
 	copyTimeout           = 2 * time.Minute
@@ -142,7 +143,7 @@ func serversFingerprint(st *catalog.State) string {
 	return fmt.Sprint(st.Cluster.GetIncarnation(), strings.Join(all, " "))
 }
 
-// TakeCopy takes one backup and prunes old ones.
+// TakeBackup takes one backup and prunes old ones.
 func (b *Backups) TakeCopy(ctx context.Context) error {
 	p, err := b.Session()
 	if err != nil {
@@ -178,7 +179,7 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 	return nil
 }
 
-// fetchCopy downloads a backup from a voter. A confined server receives one without the cluster's
+// fetchBackup downloads a backup from a voter. A confined server receives one without the cluster's
 // keys.
 func (b *Backups) fetchCopy(ctx context.Context, path string) error {
 	why := errors.New("no known voters")
@@ -214,7 +215,7 @@ func (b *Backups) fetchCopyFrom(ctx context.Context, s identity.Endpoint, path s
 	return out.CloseAtomicallyReplace()
 }
 
-// storedCopy is a backup in the server's directory.
+// storedBackup is a backup in the server's directory.
 type storedCopy struct {
 	Path string
 	size int64
@@ -226,7 +227,7 @@ func (c CopyHead) compare(o CopyHead) int {
 	return cmp.Or(cmp.Compare(c.Incarnation, o.Incarnation), cmp.Compare(c.Revision, o.Revision))
 }
 
-// ListCopies returns the readable backups, newest first.
+// ListBackups returns the readable backups, newest first.
 func ListCopies(d identity.Dir) ([]storedCopy, error) {
 	entries, err := os.ReadDir(d.Backups())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -272,7 +273,7 @@ func selectForPruning(all []storedCopy) []storedCopy {
 	return drop
 }
 
-// ClearCopying removes incomplete backups left by a crash.
+// RemoveIncompleteBackups removes incomplete backups left by a crash.
 func ClearCopying(d identity.Dir) error {
 	for _, pattern := range []string{filepath.Join(d.Backups(), ".copying-*"), d.Path(".backup-*")} {
 		left, err := filepath.Glob(pattern)

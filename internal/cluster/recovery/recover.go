@@ -37,8 +37,8 @@ type RecoverOptions struct {
 	Ports               identity.Ports
 	Version             string
 	// VotersGone is the caller's assertion that all former voters are permanently gone. It is
-	// required if the records lack the CA key, without which returning voters cannot be shown that
-	// they are superseded.
+	// required if the records lack the old CA key. Without that key, the recovered cluster cannot
+	// prove to a returning voter that it has replaced the old cluster.
 	VotersGone bool
 	// Now is the wall clock. It defaults to time.Now.
 	Now func() time.Time
@@ -180,9 +180,9 @@ func (r *Recovery) useSnapshot(raw, source string) error {
 	return nil
 }
 
-// Execute makes the directory's server the only voter of a new incarnation. It changes the
-// directory atomically at the end, and returns the directory to which the previous contents were
-// moved.
+// Execute rebuilds the cluster as a new incarnation, with a new CA and with the directory's server
+// as its only voter. It changes the directory atomically at the end, and returns the directory to
+// which the previous contents were moved.
 func (r *Recovery) Execute(ctx context.Context) (kept string, err error) {
 	own, err := r.serverRecord()
 	if err != nil {

@@ -19,8 +19,9 @@ const (
 	volumesPerTxn = 100
 )
 
-// restoredGeneration returns a generation above every generation that a volume has used since its record was
-// saved. The time in microseconds covers earlier restores of the same backup (docs/decisions/0072).
+// restoredGeneration returns a generation above every generation that a volume has used since its
+// record was saved. The result is at least the current time in microseconds, so it also exceeds the
+// generations used after earlier restores of the same backup (docs/decisions/0072).
 func restoredGeneration(saved uint64, now time.Time) uint64 {
 	if saved >= maxGeneration {
 		return saved
@@ -28,9 +29,11 @@ func restoredGeneration(saved uint64, now time.Time) uint64 {
 	return max(saved+record.RestoreGap, uint64(max(now.UnixMicro(), 0)))
 }
 
-// markUnclean withdraws a restored record's claim that the volume's replicas are equal: one may have missed
-// writes since the backup. The next attachment then keeps one source, and resyncs the others from the saved
-// EqualBefore. After a clean end it would move EqualBefore past all their stamps, and they would differ for good.
+// markUnclean clears a restored record's claim that the volume's replicas are identical, because a
+// replica may have missed writes since the backup. The next attachment then keeps one replica as
+// the source, and resyncs the others starting from the saved EqualBefore. If the volume stayed
+// marked clean, the attachment would raise EqualBefore above all the replicas' generation stamps,
+// and their differences would never be repaired.
 func markUnclean(v *argonv1.Volume) {
 	if len(v.GetReplicas()) < 2 || !record.AnyInSync(v) {
 		return
@@ -41,9 +44,10 @@ func markUnclean(v *argonv1.Volume) {
 	}
 }
 
-// advanceGenerations raises the generation of every volume in the restored catalog. Replicas may have
-// newer stamps than the backup, even in the same epoch. A write with an older generation would not
-// change such a stamp, so the region's old checksum would still count. It also applies markUnclean.
+// advanceGenerations raises the generation of every volume in the restored catalog, and applies
+// markUnclean. The regions of a replica may be stamped with a newer generation than the backup has,
+// even in the same epoch. A write with an older generation would leave such a stamp unchanged, so
+// the region's outdated checksum would still be trusted.
 func (r *Recovery) advanceGenerations(ctx context.Context, store *catalog.Store) error {
 	now := r.opts.Now()
 	for batch := range slices.Chunk(byName(&r.State.Volumes), volumesPerTxn) {

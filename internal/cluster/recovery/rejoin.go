@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// This file rejoins a server of an earlier incarnation to the current one. The server keeps its ID
-// and its replicas.
+// This file rejoins a server to a cluster that was recovered without it, and so has a new
+// incarnation and a new CA. The server keeps its ID and its replicas.
 
 // Rejoin adds the stopped server in dir to the current incarnation of its cluster. It trusts the
 // member at address only if that member presents the CA pinned by the token. kept is the directory

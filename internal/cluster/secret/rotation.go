@@ -69,9 +69,9 @@ func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets i
 	return r
 }
 
-// Begin starts a rotation to the key id, unless a rotation is already in progress. As an exception,
-// it replaces a pending next key whose ID is lost, meaning that no server has it any more. That is
-// safe because nothing is encrypted with the next key yet.
+// Begin starts a rotation to the key id, unless a rotation is already in progress. If lost is not
+// empty, it is the ID of a pending next key that no server has any more, and Begin replaces that
+// key. That is safe because nothing is encrypted with the next key yet.
 func Begin(c *argonv1.Cluster, id, lost string) {
 	if c.GetFormerSecretKeyId() == "" && c.GetNextSecretKeyId() == lost {
 		c.NextSecretKeyId = id

@@ -179,8 +179,8 @@ func merge(present map[string]any, want, have protoreflect.Message) {
 	}
 }
 
-// mergeList makes have a list of the wanted elements. Each keeps the unmentioned fields of the
-// existing element with the same keys, wherever that was in the list.
+// mergeList replaces the elements of have with those of want. If have already had an element with
+// the same keys, at any position, the fields that the document omits keep that element's values.
 func mergeList(present []any, want, have protoreflect.List) {
 	var existing []protoreflect.Message
 	for i := range have.Len() {

@@ -47,7 +47,7 @@ func sameString(field protoreflect.Name, want, have string) bool {
 	return false
 }
 
-// containsNetworks reports whether every address or subnet of some is in all.
+// containsNetworks reports whether the first list contains every address or subnet in the second.
 func containsNetworks(all, some protoreflect.List) bool {
 	for i := range some.Len() {
 		found := false
@@ -73,7 +73,8 @@ func sameNetwork(a, b string) bool {
 	return parse(a).IsValid() && parse(a) == parse(b)
 }
 
-// emptyMeansAbsent reports whether m is empty, and of a type for which that is the same as absent.
+// emptyMeansAbsent reports whether m is empty and has a type for which an empty message is
+// equivalent to an unset field.
 func emptyMeansAbsent(m protoreflect.Message) bool {
 	return proto.Size(m.Interface()) == 0 && slices.Contains([]protoreflect.Name{"Limits", "Model", "Storage"}, m.Descriptor().Name())
 }
@@ -96,8 +97,8 @@ func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 // output of `show -o yaml` does, but they are not compared.
 var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1.Container.mounts"}
 
-// omitClusterFields removes from said the fields whose value the cluster chooses. prefix is the
-// path of m in the request.
+// omitClusterFields removes the fields whose value the cluster chooses from present, the fields
+// that a document sets. prefix is the path of m in the request.
 func omitClusterFields(kind string, said map[string]any, m protoreflect.Message, prefix string) {
 	for name, inside := range said {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))

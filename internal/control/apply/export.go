@@ -128,7 +128,8 @@ func (p *State) imageName(v *argonv1.Volume) string {
 	return p.names["image "+v.GetImageId()]
 }
 
-// exportMachine describes the volumes that were created with a machine as its create request did.
+// exportMachine rewrites a machine's request so that the volumes that were created with the machine
+// are described as in the original create request, rather than listed as existing volumes.
 func (p *State) exportMachine(request proto.Message) {
 	out := request.(*argonv1.CreateMachineRequest)
 	disk, image := p.bootDisk(out.GetName())
@@ -161,7 +162,8 @@ func (p *State) bootDisk(machine string) (disk *argonv1.Volume, image string) {
 	return disk, image
 }
 
-// partOfMachine reports whether applying the exported document of a machine creates a volume.
+// partOfMachine reports whether the volume belongs to a machine and would be created by applying
+// that machine's exported document.
 func (p *State) partOfMachine(volume string) bool {
 	owner := p.ownerOf(volume)
 	disk, _ := p.bootDisk(owner)

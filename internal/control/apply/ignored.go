@@ -34,8 +34,9 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	return warnings
 }
 
-// creationFields names the creation-only fields of a document that differ from the object, and the
-// fields whose original value the API does not return.
+// creationFields lists a document's creation-only fields that will not be applied. different holds
+// those that differ from the existing object, and unknown those whose original value the API does
+// not return.
 type creationFields struct{ different, unknown []string }
 
 func addIf(list *[]string, field string, condition bool) {
@@ -82,7 +83,7 @@ func (p *State) otherImage(v *argonv1.Volume, image string) bool {
 	return image != "" && (v.GetImageId() == "" || image != p.names["image "+v.GetImageId()])
 }
 
-// otherStorage reports whether want has constraints, and they are not those of v.
+// otherStorage reports whether want has storage constraints that differ from those of v.
 func otherStorage(v *argonv1.Volume, want *argonv1.Storage) bool {
 	return proto.Size(want) > 0 && !proto.Equal(want, v.GetStorage())
 }

@@ -9,10 +9,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// alignMachine rewrites have, the description of an existing machine, in the terms of the document
-// want. It returns the resizes that the document asks for.
+// alignMachine rewrites have, which describes an existing machine, so that it can be compared field
+// by field with want, the request from the machine's document. It returns the volume resizes that
+// the document asks for.
 func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
-	// A size in a machine's document is a minimum: `argon volume resize` may have exceeded it.
+	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
+	// volume beyond it.
 	sizeOf := func(volume string, desired uint64) uint64 {
 		v, _ := p.resources["volume "+volume].(*argonv1.CreateVolumeRequest)
 		if desired > v.GetSizeBytes() {

@@ -125,12 +125,12 @@ func (p *State) checkUnprotected(r *argonv1.PruneStep) error {
 	return nil
 }
 
-// user is a document or an existing resource, with its dependencies.
+// user is a document or an existing resource, together with the resources that it depends on.
 type user struct {
 	key string
-	// uses holds the keys of the resources that it refers to.
+	// uses holds the keys of the resources that the document or resource refers to.
 	uses map[string]bool
-	// mounts match the names of the volumes that it mounts.
+	// mounts match the names of the volumes that the document or resource mounts.
 	mounts []*regexp.Regexp
 }
 

@@ -136,7 +136,8 @@ func (p *State) describe(s Step) *argonv1.ApplyStep {
 	return out
 }
 
-// deferred reports whether a step must wait for machines and app instances.
+// deferred reports whether a step must run after the other steps, because it may refer to machines
+// or app instances that they create.
 func (s Step) deferred() bool {
 	return s.Kind == "floating-ip" || s.Kind == "firewall" && namesMachines(s)
 }

@@ -23,7 +23,8 @@ type State struct {
 	resources map[string]proto.Message
 	// revisions holds the revision of each resource's record.
 	revisions map[string]int64
-	// names maps the kind and ID or alias of everything that a document may refer to, to its name.
+	// names maps "KIND ID" and "KIND ALIAS" to the resource's name, for every resource that a
+	// document may refer to.
 	names map[string]string
 	// auxiliary holds the names of volumes that are not disks, such as CDs and UEFI variables.
 	auxiliary map[string]bool

@@ -25,8 +25,8 @@ const (
 	maxConcurrentTxns = 8
 )
 
-// act commits all changes before it appends any events, so that no machine waits for the events of
-// another.
+// act applies actions to the catalog. It commits all changes before it appends any events, so that
+// writing one machine's events does not delay another machine's change.
 func (o Options) act(ctx context.Context, p *Planner, actions []Action) error {
 	var done []Action
 	var failed error
@@ -145,7 +145,7 @@ func (o Options) clear(ctx context.Context, actions []Action) (done, left []Acti
 		var err error
 		switch {
 		case a.ClearStatus == "" && a.ClearUsage == "" && !a.Balanced:
-		case failed != nil: // each further attempt would wait just as long
+		case failed != nil: // skip the rest after a failure, because each attempt would block just as long
 			err = failed
 		default:
 			err = o.clearFor(ctx, a)

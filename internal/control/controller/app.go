@@ -50,7 +50,7 @@ func (p *Planner) app(g *argonv1.App) {
 		switch {
 		case m == nil:
 			problem = cmp.Or(problem, p.createInstance(g, place))
-		case m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED: // otherwise it is recreated after its removal
+		case m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED: // an instance that is being removed is recreated once it is gone
 			current = append(current, p.syncInstance(g, m))
 		}
 	}

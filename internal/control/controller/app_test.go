@@ -435,7 +435,8 @@ func TestCronJob(t *testing.T) {
 	}
 }
 
-// The bus volume holds the messages of all apps.
+// The bus volume holds the messages of all apps, so its replicas are placed only on servers with
+// the vote role.
 func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Template.Container.Bus = 1, true

@@ -17,7 +17,8 @@ import (
 // This file detects failed app updates and rolls them back or pauses them.
 
 // handleFailedUpdate rolls back or pauses an app's update if a new instance has failed, and reports
-// whether it did either. problem is any other problem of the app.
+// whether it did either. If problem is not empty, it describes another problem of the app and is
+// appended to the reason for the pause.
 func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machine, problem string) bool {
 	good := apps.LastGood(g)
 	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {

@@ -47,7 +47,7 @@ func uses(m *argonv1.Machine, v *argonv1.Volume) bool {
 	return slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 }
 
-// discardVolumes takes the volumes that an abandoned action would have created out of the plan.
+// discardVolumes removes from the ledger the volumes that an abandoned action would have created.
 func (p *Planner) discardVolumes(a Action) {
 	for _, created := range a.Create {
 		if v, ok := created.(*argonv1.Volume); ok {

@@ -35,7 +35,7 @@ type balancer struct {
 	lastSearch time.Time
 	search     balance.Search
 	pace       balance.Pace
-	// requested is the time of the one-time rebalance request that search belongs to.
+	// requested is the timestamp of the one-time rebalance request for which search was started.
 	requested time.Time
 	// measured holds the servers with multiple disks that have reported disk usage since they were
 	// last found balanced.
@@ -74,8 +74,8 @@ func (p *Planner) Balance() []Action {
 	return p.actions
 }
 
-// balanceDisks rebalances the disks within at most the given number of servers, moving one replica
-// on each.
+// balanceDisks moves replicas between the disks of a server. It starts one move per server, and
+// stops when the plan holds most actions.
 func (p *Planner) balanceDisks(most int) {
 	for _, id := range p.balancer.measured.Keys() {
 		if len(p.actions) >= most {
@@ -115,7 +115,8 @@ func (p *Planner) move(m balance.Move) {
 }
 
 // moveReplica adds a replica to replace old. Once the new replica is in sync, dropSurplus removes
-// the old one. An empty disk lets the server choose. why describes the old replica's location.
+// the old one. If disk is empty, the server chooses the disk. why completes the event message with
+// the reason for leaving the old location, such as "has higher usage".
 func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
 	next := proto.CloneOf(v)
 	for _, r := range next.GetReplicas() {

@@ -20,9 +20,9 @@ const (
 	syncTimeout = 200 * time.Millisecond
 )
 
-// check periodically plans the whole catalog, alongside incremental planning. It should never find
-// anything. A finding means that a rule has a dependency that Planner does not track, so the rule's
-// action would never have been planned.
+// check periodically plans the whole catalog to verify incremental planning, and should never find
+// anything to do. If it does, a planning rule depends on something that Planner does not track, and
+// incremental planning would never have produced that action.
 type check struct {
 	log     *slog.Logger
 	next    time.Time

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A change that the leader has committed but does not see yet is not missed. A change that is still
-// needed after the view has caught up is.
+// The check does not report a change as missed if the leader has committed it and its view is
+// merely behind. It does report a change that is still needed after the view has caught up.
 func TestCheckWaitsForOwnChanges(t *testing.T) {
 	for _, made := range []bool{true, false} {
 		f := newFixture("a")

@@ -132,7 +132,7 @@ func (p *Planner) discard(c *argonv1.Checkpoint) {
 		next.Removing = true
 		p.putVolume(v, next, "is no longer needed")
 	}
-	if left { // until the snapshots and the memory volume are gone
+	if left { // wait until the snapshots and the memory volume are gone
 		p.wait()
 		return
 	}

@@ -117,7 +117,8 @@ func TestLostMachineIsResumed(t *testing.T) {
 	}
 }
 
-// Whatever fails during suspension, either the running guest or the saved memory is authoritative.
+// TestSuspension checks that after any failure during a suspend, the machine either continues with
+// its running guest or is suspended with its memory saved.
 func TestSuspension(t *testing.T) {
 	taking := func(f fixture) *argonv1.Checkpoint {
 		c := f.checkpoint("c", cpTaking, time.Minute)

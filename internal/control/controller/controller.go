@@ -36,8 +36,8 @@ type Options struct {
 	Log     *slog.Logger
 }
 
-// planSlice is the number of records that one plan takes from the backlog, and slicePause is the
-// delay before the next slice.
+// planSlice is the number of records that one plan takes from the backlog of records waiting to be
+// planned. slicePause is the delay before the next plan takes more.
 const (
 	planSlice  = 2000
 	slicePause = 20 * time.Millisecond
@@ -63,7 +63,7 @@ func Run(ctx context.Context, o Options) error {
 			began := time.Now()
 			plan := p.Plan(s.st, s.changes, s.now, s.seen)
 			took := time.Since(began)
-			if o.Planned(took); c.next.IsZero() { // a new leader plans everything anyway
+			if o.Planned(took); c.next.IsZero() { // Postpone the first check for missed changes, because a new leader plans every record anyway.
 				c.next = began.Add(checkCostRatio * took)
 			}
 			if len(p.backlog) == 0 && !changes(plan) {

@@ -13,8 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// However disks, classes and labels change, the volume keeps in-sync replicas on two servers and
-// ends up with two replicas that satisfy its constraints.
+// TestDisksComeAndGo changes disks, disk classes and server labels at random. The volume must
+// always have in-sync replicas on two servers, and must end up with two replicas that satisfy its
+// constraints.
 func TestDisksComeAndGo(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ids := []string{"a", "b", "c"}[:rapid.IntRange(2, 3).Draw(t, "servers")]
@@ -104,8 +105,8 @@ func TestNewDiskIsFilled(t *testing.T) {
 	}
 }
 
-// A clone pins only the parent replica that it reads from. When both volumes must leave a server,
-// both do.
+// TestParentLeavesWithItsClone checks that a clone keeps only the parent replica that it reads from
+// in place. When both the parent and the clone must leave a server, neither blocks the other.
 func TestParentLeavesWithItsClone(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	room := &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}

@@ -41,7 +41,8 @@ func (p *Planner) badDisk(r *argonv1.Replica) bool {
 	return record.OnBadDisk(p.st.Servers.Get(r.GetServerId()), r)
 }
 
-// evacuated reports whether replicas must also leave a server.
+// evacuated reports whether replicas must leave a server, because it is being evacuated or lacks
+// the store role.
 func (p *Planner) evacuated(serverID string) bool { return evacuated(p.st.Servers.Get(serverID)) }
 
 func evacuated(s *argonv1.Server) bool {
@@ -51,14 +52,14 @@ func evacuated(s *argonv1.Server) bool {
 // beginMove starts moving a machine if another server can take it and the limit on concurrent moves
 // allows it. A machine that fits nowhere else keeps running where it is.
 func (p *Planner) beginMove(m *argonv1.Machine) {
-	p.wait() // until the move has started
+	p.wait() // replan this machine until the move has started
 	from := m.GetAssignment().GetServerId()
 	server := p.st.Servers.Get(from)
 	if p.moving(from) >= record.Parallel(server.GetDrain()) || record.Running(m) && machines.PendingCheckpoint(p.st, m) != nil {
 		return
 	}
 	if g := p.st.Apps.Get(m.GetInstanceOf().GetAppId()); g != nil && record.Healthy(m) && p.disruptionBudget(g, slices.Collect(p.st.InstancesOf(g.GetMeta().GetId()))) < 1 {
-		return // until more of the app's instances are healthy
+		return // wait until more of the app's instances are healthy
 	}
 	if workload.DrainMigrationCanceled(server, m.GetAssignment()) {
 		p.reportCannotMove(m, "migration was cancelled; stop the machine or migrate it again")
@@ -161,7 +162,7 @@ func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
 	})
 }
 
-// endMove clears the move of a machine that has arrived.
+// endMove clears the move request of a machine that has arrived on its new server.
 func (p *Planner) endMove(m *argonv1.Machine) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil

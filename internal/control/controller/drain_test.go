@@ -312,10 +312,10 @@ func TestEvacuationMovesImages(t *testing.T) {
 	}
 }
 
-// In any cluster a drain terminates, with each machine either moved or still running in place
-// because it fits nowhere else. Concurrent moves never exceed the limit, a volume's in-sync replica
-// count never drops to below the desired count, and no machine runs on a server it is not assigned
-// to.
+// TestDrainEnds checks that a drain terminates in any cluster. Each machine must have moved, or
+// still run in place because it fits nowhere else. Concurrent moves never exceed the limit, a
+// volume never drops below its desired number of in-sync replicas, and a machine runs only on its
+// assigned server.
 func TestDrainEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers := []string{"a", "b", "c", "d"}[:rapid.IntRange(2, 4).Draw(t, "servers")]

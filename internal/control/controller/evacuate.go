@@ -16,17 +16,17 @@ import (
 
 // evacuation tracks the replacement replicas being copied during one plan.
 type evacuation struct {
-	// state is the catalog state of that plan.
+	// state is the catalog state of the plan that these counts belong to.
 	state   *catalog.State
 	traffic *balance.Traffic
-	// held contains the servers with a replica that is waiting for a copy slot. Placement is
-	// skipped for their other replicas.
+	// held is the set of servers from which a replica could not be copied because of the limits.
+	// The rest of the plan skips placement for their other replicas.
 	held map[string]bool
 }
 
-// evacuationSource returns the server that a replica must leave if evacuation is the only reason
-// for new replicas, and "" otherwise. given lists the replicas that do not count towards the
-// desired number.
+// evacuationSource returns the server being evacuated if a volume needs new replicas only because
+// of an evacuation, and "" otherwise. given lists the existing replicas that do not count towards
+// the desired number, and missing is the number of new replicas needed.
 func (p *Planner) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
 	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
 		return !p.mustEvacuate(v, r) || !record.InSync(r) || !p.working(r)
@@ -74,8 +74,8 @@ func (p *Planner) reserveCopy(v *argonv1.Volume, from string, to []string) bool 
 	return true
 }
 
-// copying counts the replicas that are being filled to replace a departing replica. A replica on an
-// unavailable server does not count against the limits.
+// copying returns the current copy traffic: the replicas that are being resynced to replace a
+// departing replica. A replica on an unavailable server does not count against the limits.
 func (p *Planner) copying() *balance.Traffic {
 	traffic := balance.NewTraffic(p.st)
 	for _, v := range slices.AppendSeq(slices.Collect(p.st.VolumesMoving()), p.st.VolumesUnsettled()) {

@@ -99,8 +99,8 @@ func (f fixture) basedOn(image string, replicas ...string) fixture {
 	return f
 }
 
-// plan runs the planner at noon. Lost servers have been lost for absent; if that is positive, their
-// loss has already been reported.
+// plan runs the planner at noon. absent is how long the lost servers have been lost. If it is
+// positive, their loss counts as already reported.
 func (f fixture) plan(absent time.Duration) []Action {
 	seen := f.watched(noon.Add(-absent)).Observe(f.State, noon)
 	told := map[string]bool{}
@@ -110,8 +110,8 @@ func (f fixture) plan(absent time.Duration) []Action {
 	return Plan(f.Relink(), noon, seen, told)
 }
 
-// watched returns the observation of an observer that started a day ago, when every server had a
-// lease, and has seen the current state since the given time.
+// watched returns an Observation that started a day ago, when every server had a lease, and that
+// first saw the fixture's current state at the time since.
 func (f fixture) watched(since time.Time) Observation {
 	before := f.Clone()
 	for id := range f.Checkpoints.All() {

@@ -15,8 +15,8 @@ import (
 // ImageCopies is the default number of servers that keep an image: enough to survive the loss of one.
 const ImageCopies = 2
 
-// image keeps an image on enough servers, or completes its removal. A copy that backs replicas on
-// its server is kept for as long as that server exists.
+// image keeps copies of an image on enough servers, or completes the image's removal. A copy that
+// replicas on the same server use as their base is kept for as long as that server exists.
 func (p *Planner) image(i *argonv1.Image) {
 	if i.GetRemoving() {
 		p.removeImage(i)
@@ -31,7 +31,7 @@ func (p *Planner) image(i *argonv1.Image) {
 		}
 		if placement.ImageInUse(p.st, i.GetMeta().GetId(), c.GetServerId()) {
 			if c.Moving = false; leaves {
-				p.wait() // until no replica on that server reads from the copy
+				p.wait() // replan until no replica on that server reads from the copy
 			}
 			return false
 		}

@@ -113,7 +113,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 		}
 		events = append(events, p.onLoss(next)...)
 	}
-	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // the instance is bound to that server and returns with it
+	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // the instance is bound to the lost server, and runs again when that server returns
 		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, prefix)
 		p.putMachine(m, next, "is waiting for its server", events...)
 		return
@@ -203,10 +203,11 @@ func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	return ""
 }
 
-// beingCreated reports whether a live server that already has the volume's base is about to create
-// a replica of a never-attached volume. Creation takes only a moment, whereas attaching first would
-// leave the volume without that replica for longer. A replica whose server is still fetching the
-// image is not waited for, as long as another replica is in sync.
+// beingCreated reports whether a never-attached volume is still waiting for a replica on a live
+// server that already has the volume's base. Such a replica is worth waiting for: it is created
+// quickly, and if the volume were attached first, it would lack that replica for longer. A replica
+// whose server is still fetching the image is not waited for, as long as another replica is in
+// sync.
 func (p *Planner) beingCreated(v *argonv1.Volume) bool {
 	if v.GetEpoch() != 0 {
 		return false

@@ -104,7 +104,7 @@ type Observer struct {
 
 	mu   sync.Mutex
 	seen Observation
-	at   time.Time // time of seen
+	at   time.Time // when seen was computed
 	// changes accumulates the catalog changes since the leader's last call to take.
 	changes catalog.Changes
 }
@@ -115,9 +115,9 @@ func NewObserver(view *catalog.View, now func() time.Time) *Observer {
 	return &Observer{view: view, feed: view.Feed(), now: now}
 }
 
-// Run observes the catalog until ctx is done, and returns ctx.Err(). A server that holds only its
-// own share of the catalog cannot lead. It does not observe, and it discards its observation, which
-// could be long out of date when it resumes.
+// Run observes the catalog until ctx is done, and returns ctx.Err(). A server whose view is scoped
+// to its own part of the catalog cannot become the leader. Such a server stops observing and
+// discards its observation, which could otherwise be long out of date when observing resumes.
 func (o *Observer) Run(ctx context.Context) error {
 	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()

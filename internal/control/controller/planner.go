@@ -16,13 +16,14 @@ import (
 // performs no I/O and never modifies a state's records. It is not safe for concurrent use.
 //
 // Its work is proportional to what has changed. A record is replanned:
-//   - when it changes, or a record that it depends on through a link changes (todo.go);
-//   - in every plan while it waits for a condition that has no link, such as capacity on any server
-//     (wait);
-//   - when a deadline that affects it is reached (at);
-//   - when an action planned for it was not applied (Failed).
+//   - when it changes, or when a record that it references or is referenced by changes (see
+//     todo.go);
+//   - in every plan while it waits for a condition that is not tied to one record, such as free
+//     capacity on any server (see Planner.wait);
+//   - when a deadline that affects it is reached (see Planner.at);
+//   - when an action planned for it was not applied (see Planner.Failed).
 //
-// A rule with any other dependency must declare it in one of these ways.
+// A planning rule with any other dependency must declare it in one of these ways.
 // TestIncrementalPlansMissNothing and the periodic checks in Run detect omissions.
 type Planner struct {
 	// These fields describe the plan in progress: the current record, the inputs, and the actions
@@ -47,9 +48,9 @@ type Planner struct {
 	balancer   balancer
 	evacuation evacuation
 
-	// backlog holds the records that still await a full replan. Each plan takes slice of them, or
-	// all if slice is 0. Planning all of a large cluster takes seconds, which must not delay the
-	// failover of a lost server's machines.
+	// backlog holds the records that still await a full replan. Each plan takes at most p.slice
+	// records from the backlog, or all of them if p.slice is 0. Planning all of a large cluster
+	// takes seconds, which must not delay the failover of a lost server's machines.
 	backlog []catalog.Ref
 	slice   int
 
@@ -82,7 +83,7 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	p.st = st.Clone()
 	if todo.reset {
 		p.ledger = placement.NewLedger(p.st)
-		p.ledger.Settle() // pay this cost now rather than during a failover
+		p.ledger.Settle() // do this expensive step now rather than during a failover
 	} else {
 		p.ledger.Follow(p.st, maps.Keys(placement.Touched(p.last, st, changes)))
 	}

@@ -24,8 +24,9 @@ func (b *balanceCluster) set(server string, change func(*argonv1.Server)) {
 	b.changes = catalog.Changes{All: true}
 }
 
-// Two machines are placed, and one is placed again after its server is lost. Without a rule, they
-// would share the one large server in the first case and be spread out in the second.
+// Affinity rules hold both at initial placement and after a server is lost. Without a rule, the two
+// machines would share the one large server in the anti-affinity case, and be spread out in the
+// affinity case.
 func TestAffinityAndAntiAffinity(t *testing.T) {
 	for name, tt := range map[string]struct {
 		spec     *argonv1.MachineSpec

@@ -65,9 +65,10 @@ func (p *Planner) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
 	})
 }
 
-// dropUnusedBase clears a volume's base once no replica reads from it. Before the first attachment,
-// a missing replica would be created from the base. The volume is therefore marked as previously
-// attached, so that such a replica is resynced instead.
+// dropUnusedBase clears a volume's base once no replica reads from it. If the volume has never been
+// attached, a new replica would be created from the base and assumed to be in sync, which is wrong
+// once the base is gone. Such a volume is therefore marked as previously attached, so that new
+// replicas are resynced instead.
 func (p *Planner) dropUnusedBase(v *argonv1.Volume) {
 	if !baseUnused(v) {
 		return

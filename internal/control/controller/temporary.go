@@ -8,7 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file removes temporary snapshots and volumes left by calls whose daemon has exited.
+// This file removes the temporary snapshots and volumes that an API call leaves behind when its
+// daemon exits.
 
 // abandoned reports whether the daemon run that created a temporary record has ended. A server that
 // is only briefly unreachable keeps its records.
@@ -20,7 +21,7 @@ func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 	if lease != nil && lease.GetRunId() != run.GetRunId() || p.lostPastGrace(run.GetServerId()) {
 		return true
 	}
-	p.wait() // a change of that server would not replan this volume
+	p.wait() // poll, because a change to that server does not trigger a replan of this volume
 	return false
 }
 

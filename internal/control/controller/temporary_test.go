@@ -10,8 +10,8 @@ import (
 func TestAbandonedTemporaryRecords(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		// run is the run ID in the owner's lease. If it is empty, the lease has been missing for
-		// the duration absent.
+		// run is the run ID in the owner's lease. If run is empty, the owner has no lease, and
+		// absent is how long the lease has been missing.
 		run       string
 		absent    time.Duration
 		abandoned bool

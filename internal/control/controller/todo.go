@@ -53,11 +53,11 @@ func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time
 	if p.backlog = p.backlog[n:]; len(p.backlog) == 0 {
 		p.backlog = nil
 	}
-	for r := range changes.Refs { // previously linked records may have been waiting for this one
+	for r := range changes.Refs { // use the previous state too, because a record that is no longer linked may have been waiting for this one
 		if was, is := p.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
 			continue // records waiting for capacity are planned every time
 		}
-		if r.Kind != catalog.KindLease { // a record that left the server has its own change
+		if r.Kind != catalog.KindLease { // for a lease the previous state is not needed: a record that left the server has changed itself
 			t.changed(p.last, r)
 		}
 		t.changed(st, r)
@@ -187,8 +187,8 @@ func (t todo) volume(st *catalog.State, id string) {
 	for c := range st.CheckpointsWith(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())
 	}
-	// An image can have too many volumes to be planned with each of them, so add it only while it
-	// is being removed.
+	// An image may be the base of too many volumes to replan it whenever one of them changes, so
+	// add the image only while it is being removed.
 	if i := st.Images.Get(v.GetBase().GetImageId()); i.GetRemoving() {
 		t.add(catalog.KindImage, i.GetMeta().GetId())
 	}

@@ -122,8 +122,9 @@ func (p *Planner) dropOrphanReplicas(v *argonv1.Volume) {
 	}
 }
 
-// cancelReplicaMove cancels a rebalancing move, keeping the old replica, if the new replica must
-// leave its disk or if a clone now depends on the old one, which could then never be removed.
+// cancelReplicaMove cancels a rebalancing move and keeps the old replica in two cases: the new
+// replica must itself leave its disk, or a clone now depends on the old replica, which could then
+// never be removed.
 func (p *Planner) cancelReplicaMove(v *argonv1.Volume) {
 	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		if r.GetMoving() {
@@ -220,8 +221,9 @@ func (p *Planner) copyable(v *argonv1.Volume) bool {
 
 // dropSurplus marks surplus replicas for removal, one at a time, once the desired number are in
 // sync on live servers. It removes out-of-sync replicas first, then replicas on lost or evacuated
-// servers or failed disks, then the replica whose removal leaves the others in the most zones,
-// newest first. A replica that the primary relies on is first retired from the in-sync set.
+// servers or failed disks, and then the replica whose removal leaves the others spread over the
+// most zones. Ties go to the newest replica. If the primary still relies on the replica, it is
+// first retired from the in-sync set.
 func (p *Planner) dropSurplus(v *argonv1.Volume) {
 	for _, r := range v.GetReplicas() {
 		r.Retiring = false // set again below if still needed

@@ -44,7 +44,7 @@ func (m Rotator) Run(ctx context.Context) error {
 		}
 		failures = 0
 		select {
-		case <-changed: // the step itself causes a change
+		case <-changed: // a completed step changes the catalog, which triggers the next step
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -91,8 +91,9 @@ func (m Rotator) reseal(ctx context.Context, c *argonv1.Cluster, secretID string
 	return err
 }
 
-// forgetSecretKey retires the former key. It reads the secrets from the store: no new value can be
-// encrypted with that key (catalog.Txn.SealedBy), but the view may not show the last one yet.
+// forgetSecretKey retires the former key once no secret is encrypted with it. No new value can be
+// encrypted with that key (catalog.Txn.SealedBy), but the view may not show the last such value
+// yet, so the secrets are read from the store.
 func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	all, err := m.Store.Secrets.List(ctx)
 	if err != nil {
@@ -119,7 +120,7 @@ func AppCASeed(keys *secret.Keys, c *argonv1.Cluster) ([]byte, error) {
 	if c.GetAppsCa() != nil {
 		return keys.Unseal(c.GetAppsCa(), appCALabel)
 	}
-	key, err := keys.Local(c.GetSecretKeyId()) // secrets.Manager.Run fetches it
+	key, err := keys.Local(c.GetSecretKeyId()) // secrets.Manager.Run fetches the key to this server
 	if err != nil {
 		return nil, err
 	}

@@ -23,7 +23,7 @@ const (
 	eligibilityInterval = 500 * time.Millisecond
 )
 
-// Candidate is one server's part in leader elections.
+// Candidate takes part in leader elections on behalf of one server.
 type Candidate struct {
 	Member *cluster.Member
 	// SmallCluster overrides the size up to which every server holds the whole catalog. Zero selects
@@ -31,8 +31,8 @@ type Candidate struct {
 	SmallCluster int
 }
 
-// HoldsWhole reports whether this server should hold the whole catalog rather than only its own
-// share. st is nil before the first read.
+// HoldsWhole reports whether this server should cache the whole catalog rather than only the
+// records that concern it. st is nil before the first read.
 func (c Candidate) HoldsWhole(st *catalog.State) bool {
 	return c.potentialVoter(st) || st != nil && slices.Contains(st.Cluster.GetRelayIds(), c.Member.ID())
 }
@@ -48,14 +48,15 @@ func (c Candidate) potentialVoter(st *catalog.State) bool {
 	}
 	own := st.Servers.Get(c.Member.ID())
 	role := own.GetVoterRole()
-	// A server that is missing from the records needs the whole catalog to learn what happened to
-	// it.
+	// A server that cannot find its own record needs the whole catalog to learn why the record is
+	// missing.
 	return own == nil || st.Servers.Len() <= small || role == argonv1.VoterRole_VOTER_ROLE_VOTER || role == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
-// mayLead reports whether this server may campaign. The records may be wrong about the voters, as
-// they are in a recovered cluster until it has a leader. A confined server cannot read the whole
-// catalog, even if it still has old etcd data.
+// mayLead reports whether this server may campaign. A server with an etcd replica may campaign even
+// if the records do not list it as a voter, because the records of a recovered cluster are out of
+// date until it has a leader. A confined server (one without the vote role) never may: it cannot
+// read the whole catalog, even if it still has old etcd data.
 func (c Candidate) mayLead(st *catalog.State) bool {
 	return !c.Member.Confined() && (c.potentialVoter(st) || c.Member.HasCatalogReplica())
 }

@@ -1,5 +1,6 @@
-// Package leadership decides whether a server holds the whole catalog and whether it may become the
-// leader, and campaigns for as long as it may.
+// Package leadership decides whether a server caches the whole catalog and whether it is eligible
+// to become the leader. It campaigns in the leader election while the server is eligible.
 //
-// The election protocol belongs to the cluster packages, and the leader's work to package controller.
+// The election protocol belongs to the cluster packages, and the leader's work to package
+// controller.
 package leadership

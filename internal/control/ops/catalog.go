@@ -44,7 +44,7 @@ func QuorumError(ctx context.Context, err error) error {
 
 // Update commits the transaction that plan builds, and calls plan again if the records in the
 // transaction have changed in the meantime. If the change depends on a record that plan only reads,
-// plan must put that record too.
+// plan must also add that record to the transaction, so that a concurrent change to it is detected.
 func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) error {
 	for range maxUpdateAttempts {
 		st, err := p.CurrentState(ctx)

@@ -78,7 +78,7 @@ func ProxyStream[Req, Res any](ctx context.Context, stream Stream[Req, Res], fir
 				return
 			}
 			if there.Send(m) != nil {
-				return // Receive returns the cause.
+				return // The Receive loop below returns the cause.
 			}
 		}
 	}()

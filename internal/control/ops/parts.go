@@ -31,7 +31,7 @@ type Local interface {
 	// Init and Join configure this server. They fail if it is already configured.
 	Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error)
 	Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error)
-	// Introduce handles another server's announcement of its address.
+	// Introduce handles a request in which another server announces its address.
 	Introduce(who Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error)
 	// Meet contacts other servers of the cluster at the given addresses and exchanges endpoints
 	// with them.
@@ -60,7 +60,7 @@ type Parts struct {
 	Guests    Guests
 	Instances Instances
 	Peers     Peers
-	// RunID identifies this run of the daemon, as the server's lease does.
+	// RunID identifies this run of the daemon. The server's lease carries the same ID.
 	RunID string
 	// HasKeys reports whether an app has stored keys or queues.
 	HasKeys func(ctx context.Context, appID string) (bool, error)

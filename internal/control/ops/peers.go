@@ -80,8 +80,8 @@ func WithForwarded(ctx context.Context, forwarded bool) context.Context {
 }
 
 // IsForwarded reports whether another server forwarded the operation. Such an operation is not
-// forwarded again, so that servers with different views of the catalog cannot form a loop.
-// The caller sets this mark, so it is no proof of identity.
+// forwarded again, so that servers with different views of the catalog cannot form a loop. Any
+// caller can set this flag, so it must not be used for authentication.
 func IsForwarded(ctx context.Context) bool {
 	forwarded, _ := ctx.Value(forwardedKey{}).(bool)
 	return forwarded

@@ -9,10 +9,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file guards removals: deletion protection, and consent to losing data that the
-// request does not name.
+// This file implements the safety checks for removals: deletion protection, and the caller's
+// confirmation when a removal would also destroy data that the request does not name.
 
-// lossesInMessage is how many losses an error message names. Its detail has all of them.
+// lossesInMessage is the maximum number of destroyed objects that an error message lists. The
+// error's detail lists all of them.
 const lossesInMessage = 3
 
 // CheckUnprotected refuses to remove a record that has deletion protection.
@@ -30,13 +31,14 @@ func SetProtection(meta *argonv1.Meta, protect *bool) {
 	}
 }
 
-// removalRequest is a request that can accept losses.
+// removalRequest is a request in which the caller can confirm that data may be destroyed.
 type removalRequest interface {
 	GetAcceptLoss() bool
 	GetAcceptedLosses() []string
 }
 
-// CheckLosses refuses a removal that would destroy anything that the request does not accept.
+// CheckLosses returns an error if a removal would destroy any of the objects in losses without the
+// caller's confirmation.
 func CheckLosses(subject Resource, req removalRequest, losses []string) error {
 	unaccepted := func(loss string) bool { return !slices.Contains(req.GetAcceptedLosses(), loss) }
 	if req.GetAcceptLoss() || !slices.ContainsFunc(losses, unaccepted) {

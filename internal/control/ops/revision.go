@@ -16,7 +16,7 @@ import (
 // requests count as changes. The cluster's own updates, such as a machine's status, never cause a
 // conflict.
 
-// RecordRequest is a request about one record.
+// RecordRequest is a request that names one record and the revision that the caller last read.
 type RecordRequest interface {
 	GetName() string
 	// GetRevision returns the revision of the record that the caller read, or 0 to accept any

@@ -25,8 +25,8 @@ func VoterNames(st *catalog.State) string {
 // Scope is the set of objects that a caller may see.
 type Scope struct {
 	State *catalog.State
-	// ConfinedTo is the ID of the confined server that made or forwarded the call. It is empty
-	// for a caller that may see everything.
+	// ConfinedTo is the ID of the confined server (one without the vote role) that made or
+	// forwarded the call. It is empty for a caller that may see everything.
 	ConfinedTo string
 }
 
@@ -103,7 +103,8 @@ func (s Scope) RedactServers(servers ...*argonv1.ServerView) {
 	}
 }
 
-// RedactStatus removes the text that can name any object. Warnings are replaced with their number.
+// RedactStatus removes text that could reveal the name of an object outside the scope. Warnings are
+// replaced with their count.
 func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 	if !s.Confined() {
 		return

@@ -12,8 +12,8 @@ type affinityGroup struct {
 	on []int32
 }
 
-// A group's key is either an app ID or a prefixed affinity or anti-affinity name from a machine's
-// spec.
+// antiAffinityKey and affinityKey return the group key for an anti-affinity or affinity name from a
+// machine's spec. The only other kind of group key is an app ID, which has no prefix.
 func antiAffinityKey(word string) string { return prefixed("anti-affinity/", word) }
 func affinityKey(word string) string     { return prefixed("affinity/", word) }
 
@@ -61,8 +61,8 @@ func (l *Ledger) countIn(a *affinityGroup, serverID string, n int32) {
 	}
 }
 
-// without removes a workload from its own groups, so that it is not compared with itself. The
-// returned function restores it.
+// without temporarily removes a workload from its own affinity and anti-affinity groups, so that it
+// is not compared with itself. The returned function restores it.
 func (l *Ledger) without(t *chooser) (back func()) {
 	count := func(n int32) {
 		for _, a := range []*affinityGroup{t.alike, t.company} {
@@ -75,8 +75,8 @@ func (l *Ledger) without(t *chooser) (back func()) {
 	return func() { count(1) }
 }
 
-// RanksWorse reports whether server there is worse for a workload than server here in terms of
-// anti-affinity, affinity or external bridges.
+// RanksWorse reports whether a workload would be worse placed on the server with ID there than on
+// the server with ID here, judging only by anti-affinity, affinity and external bridges.
 func (l *Ledger) RanksWorse(d Demand, there, here string) bool {
 	_ = l.candidates()
 	d.Volumes = nil

@@ -19,8 +19,8 @@ type condition struct {
 	none error
 }
 
-// conditions returns the conditions of a demand. only is the single server that can meet them, or
-// "" for any server.
+// conditions returns the conditions that a server must meet for a demand. If the demand is
+// restricted to a single server, only is that server's ID; otherwise it is empty.
 func (d *Demand) conditions(st *catalog.State) (must []condition, only string, err error) {
 	add := func(none error, holds func(s *argonv1.Server) bool) {
 		must = append(must, condition{func(c *candidate) bool { return holds(c.server) }, none})

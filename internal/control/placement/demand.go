@@ -19,7 +19,8 @@ type Demand struct {
 	Need
 	// KVM is true if the workload cannot be emulated. TPM is true if it has a TPM.
 	KVM, TPM bool
-	// Trusted excludes confined servers. A bus needs it, because it can read every NATS account.
+	// Trusted restricts placement to servers with the vote role. A bus instance requires this,
+	// because it can read every NATS account.
 	Trusted bool
 	// Started is the hardware that the guest was started with and that the server must match. It is
 	// nil if there is no guest yet.
@@ -94,7 +95,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	if i := l.at(d.First); i >= 0 && only == "" && take.fits(&l.all[i], must) {
 		return d.First, nil
 	}
-	if take.alike == nil && take.company == nil && len(d.ExternalBridges) == 0 { // volume locality is then the top criterion
+	if take.alike == nil && take.company == nil && len(d.ExternalBridges) == 0 { // Without groups or external bridges, volume locality is the top criterion, so try the servers with replicas first.
 		var near []candidate
 		for _, n := range take.near {
 			if n.place >= 0 && (only == "" || only == l.all[n.place].id()) {
@@ -142,7 +143,7 @@ type chooser struct {
 	at   int
 	near []nearby
 	not  []int
-	// alike is the workload's anti-affinity group, and company is its affinity group.
+	// spreadGroup is the workload's anti-affinity group, and colocateGroup is its affinity group.
 	alike, company *affinityGroup
 }
 
@@ -200,10 +201,11 @@ func (t *chooser) suits(c *candidate, must []condition) bool {
 type rank struct {
 	// lacks is the number of the workload's external bridges that the server does not have.
 	lacks int
-	// crowding and beside count the members of the anti-affinity group near the server and on it.
+	// crowding measures how many members of the anti-affinity group are in or near the server's
+	// zone, and beside counts the members on the server itself.
 	crowding uint64
 	beside   int32
-	// company counts the members of the affinity group on the server.
+	// colocated counts the members of the affinity group on the server.
 	company int32
 	// near is the size in bytes of the workload's volumes on the server, and load is the server's
 	// resulting utilization.
@@ -300,8 +302,9 @@ func CheckVolumeAccess(st *catalog.State, volumeIDs []string, serverID string) e
 	return localVolumeError(st, v)
 }
 
-// pinningVolume returns the local volume that pins the user of the given volumes to a server, or
-// nil if there is none. It returns an error if two local volumes are on different servers.
+// pinningVolume returns a local volume among the given volumes, or nil if there is none. A local
+// volume pins its workload to one server, so pinningVolume returns an error if two local volumes
+// are on different servers.
 func pinningVolume(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
 	var to *argonv1.Volume
 	for _, id := range volumeIDs {

@@ -25,8 +25,8 @@ type Disks struct {
 	st     *catalog.State
 	server *argonv1.Server
 	usage  *argonv1.Usage
-	// promised is the size that the replicas may grow to, and coming is the data still to be copied
-	// to them. Both are in bytes, by disk.
+	// provisioned is the total size that the replicas may grow to, and incoming is the data still
+	// to be copied to them. Both are in bytes, by disk name.
 	promised, coming map[string]uint64
 }
 

@@ -23,10 +23,10 @@ type Ledger struct {
 	// all lists the servers in ID order. It is nil until first use.
 	all   []candidate
 	zones *zones
-	// touched holds the servers to recompute, and put holds the servers changed through the ledger
-	// since it adopted the state.
+	// touched holds the servers whose capacity must be recomputed. put holds the servers that were
+	// changed through the ledger since NewLedger or the last Follow.
 	touched, put map[string]part
-	// alike caches the affinity and anti-affinity groups by key.
+	// groups caches the affinity and anti-affinity groups by key.
 	alike map[string]*affinityGroup
 	// refused caches the demands that fit nowhere, until capacity is freed.
 	refused map[refusal]error
@@ -48,9 +48,9 @@ func NewLedger(st *catalog.State) *Ledger {
 // State returns the ledger's state, including the changes made through the ledger.
 func (l *Ledger) State() *catalog.State { return l.st }
 
-// Follow switches the ledger to a newer state. changed yields the servers that differ, or whose
-// contents differ, from the state of the previous Follow. Changes made through the ledger since
-// then are discarded.
+// Follow switches the ledger to a newer state, discarding the changes made through the ledger since
+// the previous Follow. changed yields the IDs of the servers whose own record, or whose machines,
+// replicas or images, differ between the previous state and the new one.
 func (l *Ledger) Follow(st *catalog.State, changed iter.Seq[string]) {
 	l.st = st
 	for id := range changed {
@@ -166,14 +166,14 @@ type candidate struct {
 	// Free capacity.
 	cpus         uint32
 	memory, disk uint64
-	// coming is the data still to be copied to the server's disks, in bytes.
+	// incoming is the data still to be copied to the server's disks, in bytes.
 	coming uint64
 	// perCPU and perByte are the fractions of the server that one overcommitted CPU and one byte of
 	// memory represent.
 	perCPU, perByte float64
-	// running and ram are the allocated fractions of the CPUs and memory. full is the fraction of
-	// the disk that is used or about to be, and promised is the fraction that this may grow to.
-	// Each may exceed 1.
+	// running and ram are the allocated fractions of the server's CPUs and memory. full is the
+	// fraction of its disk space that is used or about to be. promised is the fraction that would
+	// be used if all replicas grew to their full size. Each may exceed 1.
 	running, ram, full, promised float64
 }
 
@@ -245,7 +245,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 		p = partCompute | partStorage
 	}
 	c.runs, c.keeps = Runs(l.st, id), Keeps(l.st, id)
-	if p&partCompute != 0 && !c.runs && !Alive(l.st, id) { // its machines leave one by one, and it accepts no new ones
+	if p&partCompute != 0 && !c.runs && !Alive(l.st, id) { // The server is down and accepts no workloads, so do not recompute its capacity each time one of its machines leaves.
 		c.cpus, c.memory, c.running, c.ram, c.perCPU, c.perByte = 0, 0, 0, 0, 0, 0
 	} else if p&partCompute != 0 {
 		cpus, memory := allocatedCompute(l.st, s, id)

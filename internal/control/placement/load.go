@@ -65,9 +65,9 @@ func LinkSpeed(st *catalog.State, serverID string) float64 {
 	return float64(cmp.Or(st.Usage.Get(serverID).GetLinkBytesPerSecond(), defaultLinkSpeed))
 }
 
-// Exclude makes the servers at the given indexes of Loads ineligible until lift is called. The
-// ledger must not be modified in between. Exclude is meant for whole zones, where listing each
-// server in a Demand would cost more than the placement itself.
+// Exclude makes servers ineligible for placement until lift is called. places holds their indexes
+// in the result of Loads. The ledger must not be modified in between. Exclude is meant for whole
+// zones, where listing each server in a Demand would cost more than the placement itself.
 func (l *Ledger) Exclude(places []int) (lift func()) {
 	all, were := l.candidates(), make([][2]bool, len(places))
 	for n, i := range places {
@@ -82,6 +82,6 @@ func (l *Ledger) Exclude(places []int) (lift func()) {
 	}
 }
 
-// Settle recomputes the changed servers now. Otherwise every fork repeats that work until this
-// ledger performs a placement itself.
+// Settle recomputes the capacity of changed servers now instead of at the next placement. Without
+// it, every fork of the ledger would repeat that work.
 func (l *Ledger) Settle() { _ = l.candidates() }

@@ -8,12 +8,13 @@ import (
 // Margin proves, without simulating placement, that there is capacity for the workloads of lost
 // servers. Simulating the loss of every pair of a hundred servers would take minutes.
 //
-// A workload is unplaceable only if, on every eligible server, other workloads have consumed the
-// memory or CPUs in excess of its own need. If the lost workloads together are too small to do
-// that, it can be placed in any placement order.
+// A workload fails to fit only if, on every eligible server, other displaced workloads have first
+// consumed so much memory or so many CPUs that too little is left. If all displaced workloads
+// together are too small to do that, the workload fits regardless of the placement order.
 type Margin struct {
 	ledger *Ledger
-	// kinds holds one representative of each class of demands that the same servers satisfy.
+	// kinds holds one representative demand per equivalence class. Demands are equivalent if the
+	// same servers satisfy them.
 	kinds map[kindOfDemand]Demand
 	// cpus and memory are the resources that each server's workloads would need elsewhere, by
 	// candidate index.
@@ -60,7 +61,8 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			places[g] = append(places[g], m.ledger.at(id))
 		}
 	}
-	// sums totals a quantity over the n groups that have the most of it, and over the rest.
+	// sums totals a per-server quantity for each group. It returns the sum of the n largest group
+	// totals, and the sum of the remaining ones.
 	sums := func(of func(place int) float64) (most, rest float64) {
 		each := make([]float64, len(places))
 		for g := range places {
@@ -86,8 +88,10 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			return false
 		}
 		t := &chooser{Demand: &d, memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes}, at: -1}
-		// Blocking a server takes this fraction of the lost CPUs or of the lost memory. The two
-		// budgets add up to 2.
+		// For each server, compute the fraction of the displaced CPUs or of the displaced memory,
+		// whichever is smaller, that other workloads would have to consume to leave no room for
+		// this demand. They can consume at most all of each resource, a total of 2, so the demand
+		// is certain to fit if the fractions add up to more than 2.
 		_, parts := sums(func(i int) float64 {
 			c := &m.ledger.all[i]
 			if !t.fits(c, must) {

@@ -38,7 +38,7 @@ func NeedOf(m *argonv1.Machine) Need {
 	}
 	n := Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: overhead(hypervisor.KVM), EmulatedBytes: overhead(hypervisor.TCG)}
 	if h := m.GetAssignment().GetActiveHardware(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
-		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // until the guest has released the memory
+		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // After a shrink, keep the larger size reserved until the guest has released the memory.
 	}
 	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
 		n.OverheadBytes = n.EmulatedBytes

@@ -38,7 +38,8 @@ func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cp
 	return cpus, memory
 }
 
-// promisedDisk returns the disk space provisioned on a server.
+// provisionedDisk returns the disk space provisioned on a server: the full sizes of its replicas
+// and image copies.
 func promisedDisk(st *catalog.State, serverID string) (sum uint64) {
 	for v := range ReplicasOn(st, serverID) {
 		sum += v.GetSizeBytes()
@@ -50,13 +51,13 @@ func promisedDisk(st *catalog.State, serverID string) (sum uint64) {
 }
 
 // Free returns the resources that a server can still allocate: its capacity minus the reserve and
-// minus what is in use. For CPUs and memory that is the allocated amount. For the disk it is all
-// data on it, whoever wrote it, plus data still to be copied. CPUs are counted as vCPUs
-// (record.CPUOvercommit).
+// minus what is in use. For CPUs and memory, "in use" is the allocated amount. For the disk, it is
+// all data on the disk, including data that Argon did not write, plus data still to be copied
+// there. CPUs are counted as vCPUs (record.CPUOvercommit).
 //
-// The reserve keeps a server working when its guests use their full allocation. It is a tenth of
-// the memory, at most 2 GiB, for the server's own processes and the page cache, and a part of the
-// disk (see Reserve).
+// The reserve keeps a server working when its guests use their full allocation. The memory reserve
+// is for the server's own processes and the page cache, and is a tenth of the memory, at most 2
+// GiB. For the disk reserve, see Reserve.
 func Free(st *catalog.State, serverID string) *argonv1.Resources {
 	s := st.Servers.Get(serverID)
 	if s == nil {
@@ -74,7 +75,8 @@ func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint6
 		saturatingSub(have.GetMemoryBytes(), min(have.GetMemoryBytes()/10, 2<<30), memory)
 }
 
-// freeStorage returns a server's remaining disk space after coming more bytes have arrived.
+// freeStorage returns the disk space that a server has left once the given number of incoming bytes
+// has been written.
 func freeStorage(s *argonv1.Server, coming uint64) uint64 {
 	disk := s.GetCapacity().GetDiskBytes()
 	return saturatingSub(disk, Reserve(disk), s.GetUsed().GetDiskBytes(), coming)
@@ -89,13 +91,13 @@ func saturatingSub[T uint32 | uint64](have T, parts ...T) T {
 	return have
 }
 
-// Runs reports whether a server accepts workloads, capacity permitting: it holds its lease, has the
-// required role, and is not drained.
+// CanRunWorkloads reports whether a server accepts workloads, capacity permitting: it holds its
+// lease, has the required role, and is not drained.
 func Runs(st *catalog.State, serverID string) bool {
 	return Alive(st, serverID) && record.AcceptsWorkloads(st.Servers.Get(serverID))
 }
 
-// Keeps is like Runs, for replicas and images.
+// CanStoreData is like CanRunWorkloads, for replicas and images.
 func Keeps(st *catalog.State, serverID string) bool {
 	return Alive(st, serverID) && record.AcceptsData(st.Servers.Get(serverID))
 }

@@ -21,7 +21,8 @@ func newFixture() fixture {
 	return fixture{catalog.NewState()}
 }
 
-// now returns the state with the test's changes to its records relinked.
+// now returns the state with its indexes rebuilt, so that they reflect the test's changes to the
+// records.
 func (f fixture) now() *catalog.State { return f.Relink() }
 
 // server adds a live server with 10 CPUs, 20 GiB of memory and 100 GiB of disk, of which 18 GiB and
@@ -71,7 +72,7 @@ func TestAllocated(t *testing.T) {
 	f.Images.Put("i", &argonv1.Image{SizeBytes: 3 * gib, Copies: []*argonv1.ImageCopy{{ServerId: "a"}}})
 
 	got := Allocated(f.now(), "a")
-	// The overhead counts too.
+	// Allocated memory includes each machine's overhead.
 	memory := NeedOf(f.Machines.Get("m1")).MemoryOn(f.Servers.Get("a")) + NeedOf(f.Machines.Get("m2")).MemoryOn(f.Servers.Get("a"))
 	if got.GetCpus() != 4 || got.GetMemoryBytes() != memory || memory <= 3*gib || got.GetDiskBytes() != 18*gib {
 		t.Errorf("allocated on a: %v, want 4 CPUs, %d bytes, 18 GiB", got, memory)

@@ -36,7 +36,7 @@ func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverI
 
 // preemptionCost is the cost of stopping a set of machines.
 type preemptionCost struct {
-	priority int // priority is the highest priority among them.
+	priority int // highest priority among the machines
 	memory   uint64
 }
 

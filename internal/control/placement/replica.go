@@ -36,16 +36,16 @@ type Replicas struct {
 	// Never lists other servers that must not get a replica, such as those that are about to delete
 	// theirs.
 	Never []string
-	// Storage constrains the servers and disks for the replicas. OnlyMain restricts them to the
-	// main disk. Image means that they are image copies, which are stored on the main disk even if
-	// it accepts no replicas.
+	// Storage constrains the servers and disks for the replicas. OnlyMain restricts the replicas to
+	// the main disk. Image means that the request is for image copies, which are stored on the main
+	// disk even if that disk accepts no replicas.
 	Storage         *argonv1.Storage
 	OnlyMain, Image bool
 }
 
-// AdditionalReplicas returns a request for more replicas of a volume. A server whose replica must
-// leave its disk is preferred for a new one on another disk, so that its machine's data stays
-// local.
+// AdditionalReplicas returns a request for more replicas of a volume. If a replica must move off
+// its disk, the request prefers another disk of the same server, so that the data stays local to
+// the machine that uses it.
 func AdditionalReplicas(st *catalog.State, v *argonv1.Volume, count int) Replicas {
 	want := Replicas{
 		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetDesiredSizeBytes()),
@@ -75,10 +75,12 @@ func ReplacementReplica(st *catalog.State, v *argonv1.Volume, from string) Repli
 
 // PlaceReplicas chooses servers for replicas. A server is eligible if it holds its lease, is not a
 // witness, has enough disk space and has no replica of the volume yet. Replicas are spread over as
-// many zones as possible, and servers without a zone count as one zone. Within that, PlaceReplicas
-// avoids crowded servers, then prefers servers that have the base, then those with the smallest
-// provisioned fraction of their disk, and finally the first by name. The volumes created from one
-// image therefore do not all go to the servers that have its copies.
+// many zones as possible, and servers without a zone count as one zone.
+//
+// Among servers that are equal by zone, PlaceReplicas first avoids those with far more provisioned
+// disk space than the others (see crowdedBy), so that volumes created from one image do not all go
+// to the servers that have the image. It then prefers servers that have the base, then those with
+// the smallest provisioned fraction of their disk, and finally the first by name.
 //
 // If there are too few servers, PlaceReplicas returns those that it found and a one-line error that
 // explains the shortfall. The volume can then be created degraded, and is repaired when servers
@@ -194,8 +196,8 @@ func (p *replicaChooser) best(all []candidate) int {
 }
 
 // crowdedBy is how far a server's provisioned disk fraction may exceed the lowest one before the
-// server counts as crowded. Beyond that, copying the base to another server is worth more than
-// locality.
+// server counts as crowded. Placement prefers an uncrowded server even if the volume's base must be
+// copied there.
 const crowdedBy = 0.1
 
 // baseDistance ranks a server by whether it has the replica's base, is receiving it, or lacks it.
@@ -275,7 +277,7 @@ func shortfallError(all []candidate, want Replicas, found int) error {
 	return fmt.Errorf("%w; the disk of %s failed", err, strings.Join(names, ", "))
 }
 
-// missing returns an error that names the resource that the open servers lack.
+// missing returns an error that names the resource that the eligible servers lack.
 func (want Replicas) missing(open []*candidate, found int) error {
 	total := len(want.Stay) + want.Count
 	switch {

@@ -66,14 +66,14 @@ func (c shutdownCheck) quorum() []ShutdownRisk {
 	case c.losesQuorum(catalogVoters):
 		return []ShutdownRisk{{Text: "quorum depends on this server, and all workloads stop without quorum: " + c.quorumAdvice(catalogVoters)}}
 	case c.losesQuorum(appVoters):
-		// That etcd's membership follows the catalog's.
+		// The app etcd's membership is updated to match the catalog etcd's.
 		return []ShutdownRisk{{Text: "the quorum of the app etcd depends on this server until its membership is updated", Temporary: true}}
 	}
 	return nil
 }
 
 // voteCanMove reports whether the leader will replace a drained voter (see planVoters in package
-// membership), or is doing so: the number of voters is even only during a change.
+// membership), or is already doing so. An even number of voters means that a change is in progress.
 func (c shutdownCheck) voteCanMove(voters []string) bool {
 	if slices.ContainsFunc(voters, func(id string) bool { return !Alive(c.st, id) }) {
 		return false

@@ -6,10 +6,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file says what a server's disk still has room for. Volumes are thin:
-// their sizes are promises, and may come to more than there is
-// (docs/decisions/0016-thin-provisioning.md). What counts is what lies there, what is on its way
-// there, and the reserve.
+// This file computes how much space is left on a server's disk. Volumes are thin-provisioned, so
+// their sizes may add up to more than the disk's capacity
+// (docs/decisions/0016-thin-provisioning.md). Free space therefore depends only on the stored data,
+// the data being copied to the disk, and the reserve.
 
 // Reserve returns the space that is kept free on a disk of the given size: 5%, but at most 32 GiB.
 // It lets existing volumes grow while an operator adds capacity.

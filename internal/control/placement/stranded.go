@@ -11,8 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// Stranded lists the volumes whose replicas must leave a disk but cannot be placed elsewhere. They
-// must all fit together, after the replicas that are leaving other disks.
+// Stranded lists the volumes whose replicas must leave a disk but cannot be placed elsewhere. It
+// first simulates the moves of replicas that are leaving other disks, and then checks that this
+// disk's replicas all fit into the remaining space.
 func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume) {
 	trial := moveSimulation{NewLedger(st.Clone()), map[string]bool{}}
 	var here []*argonv1.Volume
@@ -29,9 +30,9 @@ func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume
 	return slices.DeleteFunc(here, trial.move)
 }
 
-// moveSimulation completes each simulated move before it starts the next. Incoming data would
-// otherwise count against each of a server's disks, so two disks with space for half the data each
-// would both appear full.
+// moveSimulation simulates replica moves, completing each one before it starts the next. Incoming
+// data would otherwise count against each of a server's disks, so two disks with space for half the
+// data each would both appear full.
 type moveSimulation struct {
 	*Ledger
 	// cloned holds the servers whose record and usage have been cloned, and may be modified.

@@ -58,7 +58,8 @@ func (s *spread) add(zone int32, n int32) {
 	s.direct[zone] += n
 }
 
-// crowding returns the same value as record.Crowding, without iterating over all members.
+// crowding returns a score of how many members already share a zone and its enclosing zones. It
+// equals record.Crowding, but does not iterate over all members.
 func (s *spread) crowding(zone int32) (sum uint64) {
 	path := s.zones.within[zone]
 	for i := range record.NestedZones {
@@ -71,7 +72,7 @@ func (s *spread) crowding(zone int32) (sum uint64) {
 	return sum
 }
 
-// countOf returns the count of a zone, which may have been added after counts was sized.
+// countOf returns the count of a zone, or 0 if the zone was added after counts was allocated.
 func countOf(counts []int32, zone int32) int32 {
 	if int(zone) < len(counts) {
 		return counts[zone]

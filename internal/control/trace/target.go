@@ -13,7 +13,8 @@ import (
 type Target struct {
 	// Machine is the named machine, or nil if an IP address or external hostname was given.
 	Machine *argonv1.Machine
-	// Address is invalid for an external hostname.
+	// Address is the destination IP address, if known. It is the zero value for an external
+	// hostname.
 	Address netip.Addr
 	text    string
 }

@@ -57,12 +57,14 @@ func Of(st *catalog.State, q Query) Path {
 	return w.path
 }
 
-// walk is a trace in progress. Its steps report whether the packet continues.
+// walk is a trace in progress. Each of its methods that traces a step reports whether the packet
+// continues.
 type walk struct {
 	Query
 	st   *catalog.State
 	path Path
-	// source is the packet's source address as seen externally. It is set on egress.
+	// source is the packet's source address as seen from outside the cluster. It is set when the
+	// packet leaves its server.
 	source netip.Addr
 	// cachedRoute is the route reported by the sender's server, or nil before the lookup.
 	cachedRoute *Route

@@ -172,7 +172,8 @@ func TestTraceFirewall(t *testing.T) {
 		{"web", "db", 0, web + "firewall: no rule denies ping out; " + bridge + "tunnel to s2; STOPPED firewall: rule no-db denies ping in"},
 		{"web", "198.51.100.7", 25, web + "STOPPED firewall: rule no-smtp denies TCP 25 out"},
 		{"alone", "192.0.2.50", 80, "alone on s1 (no network); egress from s1 with source 192.0.2.1; floating IP at50, assigned to db; STOPPED firewall: rule no-db denies TCP 80 in"},
-		// Traffic to published ports comes from the gateway.
+		// Traffic to a published port has the gateway as its source, so the rules for db do not
+		// deny it.
 		{"alone", "192.0.2.2", 8081, "alone on s1 (no network); egress from s1 with source 192.0.2.1; server s2; published port 8081, forwarded to port 80 of db; db on s2"},
 	} {
 		st := cluster()
@@ -196,8 +197,8 @@ func traced(t *testing.T, st *catalog.State, from, to string, port uint16) strin
 	return strings.Join(way.Hops, "; ")
 }
 
-// twoLinks is the route lookup of every server: one link to the office network and one for the
-// default route.
+// twoLinks is the Query.Route function for all test servers. Each server has one link to the
+// bridged network "office" and one for the default route.
 func twoLinks(to netip.Addr) Route {
 	switch to.String() {
 	case "198.51.100.99":

@@ -11,7 +11,8 @@ import (
 
 // This file traces packets to destinations in the sender's own network.
 
-// within traces to the target if it belongs to this network.
+// within traces the packet if its target is in the network of attachment p. found reports whether
+// the target is in that network, and continues reports whether the packet is not dropped.
 func (w *walk) within(p attachment) (found, continues bool) {
 	a, to := w.To.Address, w.To.Machine
 	if a.IsValid() {

@@ -72,7 +72,8 @@ func (p *Simulation) Add(like *argonv1.Server, name string) {
 	p.changed(catalog.KindLease, id)
 }
 
-// Settle runs the planner until it has been idle for quiet, or until most has elapsed.
+// Settle runs the planner until it has made no change for the duration quiet, or until the duration
+// most has elapsed. Both are in simulated time.
 func (p *Simulation) Settle(quiet, most time.Duration) { p.settle(context.Background(), quiet, most) }
 
 // settle is like Settle, but also stops when ctx is done.
@@ -119,8 +120,8 @@ func (p *Simulation) changed(kind, id string) {
 	p.changes.Add(catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: id}: {}}})
 }
 
-// Put stores a record and applies its servers' reaction to it. The simulation takes ownership of
-// the record.
+// Put stores a record, updated as if the responsible servers had already acted on it. The
+// simulation takes ownership of the record.
 func (p *Simulation) Put(r proto.Message) {
 	switch r := r.(type) {
 	case *argonv1.Machine:
@@ -180,8 +181,8 @@ func (p *Simulation) attach(volumeID string, h volume.Primary) {
 	}
 }
 
-// heal deletes, drops and resyncs a volume's replicas as its primary would or, if the primary is
-// lost, as any server with an in-sync replica would.
+// heal deletes, drops and resyncs a volume's replicas as the volume's primary would. If the primary
+// is lost, a server with an in-sync replica takes its place.
 func (p *Simulation) heal(v *argonv1.Volume) {
 	v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return record.BeingRemoved(r) && p.alive(r.GetServerId())

@@ -13,8 +13,8 @@ import (
 // This file implements the transitions of an assignment.
 
 // Assign assigns a workload to a server under a new epoch. Anything started under an earlier
-// assignment must no longer be running. Assign completes a pending restart, whereas a move ends
-// only when the workload has arrived.
+// assignment must no longer be running. Assign clears a pending restart request. It keeps a pending
+// move request, which is cleared only when the workload has started on the new server.
 func Assign(a *argonv1.Assignment, serverID string) {
 	if record.Restarting(a) {
 		a.Move = nil
@@ -55,9 +55,9 @@ func RequestMigration(a *argonv1.Assignment, id, toServerID string, now time.Tim
 	}
 }
 
-// EndMigration aborts the pending migration, if any, and records why. The workload stays on its
-// source server and nothing of it should remain on the destination. from is the source server, or
-// nil if its record no longer exists.
+// EndMigration aborts the pending migration, if any, and records the reason. The workload stays on
+// its source server, and the destination is expected to discard its copy. from is the source
+// server, or nil if that server's record no longer exists.
 func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, why string) {
 	order := a.GetMigration()
 	if order == nil {

@@ -31,7 +31,8 @@ type (
 		Desired    Desired
 		Assignment *argonv1.Assignment
 		// Stopped is true if the workload has no server or its server reports that it is not
-		// running. Arrived is true if it has progressed as far as it can on that server.
+		// running. Arrived is true if the workload has finished starting on its assigned server, or
+		// can get no further there.
 		Stopped, Arrived bool
 	}
 	Server struct {
@@ -51,7 +52,7 @@ const (
 	Place
 	// Move assigns a workload that has stopped for a move to another server, if one has capacity.
 	Move
-	// EndMove clears the move request of a workload that has arrived.
+	// EndMove clears the move request of a workload that has arrived on its new server.
 	EndMove
 	// Leave requests that a workload leave its drained server.
 	Leave

@@ -69,7 +69,8 @@ type Tree struct {
 }
 
 // Open creates the tree or adopts one left by an earlier process. It kills any leftover processes,
-// because their supervisor is gone and nothing else would fence them in time.
+// because their supervisor is gone and nothing else would stop them when the server's lease
+// expires.
 func Open(o Options) (*Tree, error) {
 	own, err := find(o)
 	if err != nil {
@@ -210,10 +211,12 @@ func (t *Tree) limiters() map[string]*bool {
 	return map[string]*bool{cpu: &t.cpu, memory: &t.memory, pidsController: &t.pids}
 }
 
-// vacate moves this process into a leaf below its own cgroup, provided that it is the only process
-// there. Only a cgroup without processes can delegate controllers. The kernel would still accept
-// the cpu controller, but would then refuse to add processes to the children. The root cgroup is
-// exempt from this rule.
+// moveToLeaf moves this process into a new child of its own cgroup. It fails if the cgroup contains
+// other processes.
+//
+// The move is needed because only a cgroup without processes can delegate controllers. The kernel
+// would still accept the cpu controller, but would then refuse to add processes to the children.
+// The root cgroup is exempt from this rule.
 func vacate(own, name string) error {
 	if _, err := os.Stat(filepath.Join(own, "cgroup.type")); errors.Is(err, os.ErrNotExist) {
 		return nil

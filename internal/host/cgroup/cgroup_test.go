@@ -112,7 +112,7 @@ func TestLimitFiles(t *testing.T) {
 	}
 }
 
-// open creates a tree for this test, ignoring mounts of the file system type without.
+// open creates a tree for this test. Mounts of the given file system type are ignored.
 func open(t *testing.T, without string) *Tree {
 	t.Helper()
 	tree, err := Open(Options{Name: treeName(t), Mounts: mountsWithout(t, without)})

@@ -175,7 +175,8 @@ func (g *Group) Kill() error {
 	return errors.Join(g.kill(), ignoreNotExist(g.ioGroup().kill()))
 }
 
-// ioGroup returns the I/O group, which exists in one hierarchy at most.
+// ioGroup returns g's I/O group, a sibling cgroup without a memory limit. It exists in at most one
+// hierarchy.
 func (g *Group) ioGroup() *Group { return &Group{tree: g.tree, name: g.name + ioSuffix} }
 
 func (g *Group) kill() error {
@@ -224,9 +225,9 @@ func ignoreNotExist(err error) error {
 	return err
 }
 
-// DevicesVariable is the environment variable that gives a process in a group the owner tag for its
-// NBD devices, so that Release can detach them. If it is unset, nothing would detach them, so the
-// process must not attach any.
+// DevicesVariable names the environment variable that holds the owner tag for a process's NBD
+// devices. Release uses the tag to find and detach the devices. A process that lacks the variable
+// must not attach NBD devices, because they would never be detached.
 const DevicesVariable = "ARGON_DEVICES"
 
 // Devices returns the value for DevicesVariable, which is unique to this group on the host.

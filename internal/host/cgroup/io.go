@@ -8,15 +8,16 @@ import (
 	"strings"
 )
 
-// A process that serves a block device must not share a memory limit with the device's writers.
-// At the limit, the kernel makes each allocation wait for the writeback of the cgroup's dirty
-// pages, and that writeback waits for the process. So each Group can have a sibling without a
-// memory limit, its I/O group, which is killed and removed with it (docs/decisions/0043).
+// A process that serves a block device must not share a memory limit with the processes that write
+// to the device, or they can deadlock: at the limit, the kernel makes each allocation wait for
+// writeback of the cgroup's dirty pages, and that writeback waits for the serving process. Each
+// Group can therefore have an I/O group, a sibling cgroup without a memory limit. The I/O group is
+// killed and removed together with the Group (docs/decisions/0043).
 
 // IOVariable is the environment variable that gives a process the result of [Group.IODir].
 const IOVariable = "ARGON_IO_CGROUP"
 
-// ioSuffix follows the name of a Group in the name of its I/O group.
+// ioSuffix is appended to a Group's name to form the name of its I/O group.
 const ioSuffix = "@io"
 
 // IODir returns the directory of the I/O group in the hierarchy that limits memory, or "" if
@@ -32,7 +33,8 @@ func (g *Group) IODir() string {
 }
 
 // IOGroup moves the calling process between its Group and that Group's I/O group. It keeps working
-// after the cgroup file system is hidden. A nil IOGroup moves nothing.
+// after the cgroup file system is hidden. The methods of a nil IOGroup leave the process in its
+// current cgroup.
 type IOGroup struct {
 	// io and home are the cgroup.procs files of the I/O group and of the Group.
 	io, home *os.File
@@ -77,7 +79,7 @@ func (g *IOGroup) Start(start func() error) error {
 	return errors.Join(start(), moveSelf(g.home))
 }
 
-// Close closes the files. It moves no process.
+// Close closes the cgroup.procs files. The calling process stays in its current cgroup.
 func (g *IOGroup) Close() error {
 	if g == nil {
 		return nil

@@ -25,7 +25,7 @@ const bufferSize = 128 << 10
 type Conn struct {
 	net.Conn
 	in *bufio.Reader // TLS ensures that there is only one reader.
-	// handshake replaces in until ReadAhead is called.
+	// handshake is the reader that Read uses until ReadAhead allocates the buffered reader.
 	handshake io.Reader
 
 	mu      sync.Mutex
@@ -39,8 +39,8 @@ func New(nc net.Conn) *Conn {
 	return &Conn{Conn: nc, in: bufio.NewReaderSize(nc, bufferSize)}
 }
 
-// NewDeferred is New for an untrusted peer. Until ReadAhead is called, the Conn has no read buffer
-// and reads from handshake, which must read from nc.
+// NewDeferred is like New but defers allocating the read buffer, for a peer that is not yet
+// trusted. Until ReadAhead is called, the Conn reads from handshake, which must read from nc.
 func NewDeferred(nc net.Conn, handshake io.Reader) *Conn {
 	return &Conn{Conn: nonblock.New(nc), handshake: handshake}
 }

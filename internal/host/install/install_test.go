@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// host is an empty root directory whose PATH has only programs that record their calls.
+// host is a simulated host: an empty root directory, and a PATH that contains only stub executables
+// that record their calls.
 type host struct {
 	t       *testing.T
 	root    string
@@ -42,7 +43,8 @@ func (h *host) install(witness bool) (started bool, calls string, err error) {
 	return started, string(text), errors.Join(err, readErr)
 }
 
-// A second run changes nothing and leaves the daemon alone; a changed file reloads it.
+// A second run changes nothing and does not reload the daemon. A run that has to rewrite a file
+// does reload it.
 func TestRunIsIdempotent(t *testing.T) {
 	h := newHost(t, "systemctl", "sysctl", "ip")
 	h.write("/run/systemd/system/booted", "")

@@ -99,8 +99,8 @@ func (d *Device) hold() (err error) {
 
 // queueSettings are the sysfs settings for a device's request queue.
 var queueSettings = map[string]string{
-	// Requests in flight on a dead connection are resent after this many milliseconds. On a live
-	// connection they keep waiting, and the kernel logs a message.
+	// After this many milliseconds, the kernel resends requests that were in flight on a dead
+	// connection. If the connection is alive, the kernel logs a message and keeps waiting.
 	"io_timeout": "5000",
 	// See growSendBuffer.
 	"max_sectors_kb": "128",
@@ -152,7 +152,7 @@ func (d *Device) reconfigure(what func(*netlink.AttributeEncoder)) error {
 // Close disconnects the device. Outstanding writes fail.
 func (d *Device) Close() error {
 	err := d.devices.module.disconnect(d.number)
-	if d.held != nil { // Keeping it open until now prevented reuse of its number.
+	if d.held != nil { // Holding the device open until now has prevented reuse of its device number.
 		err = errors.Join(err, d.held.Close())
 	}
 	return err

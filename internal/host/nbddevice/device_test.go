@@ -16,17 +16,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// absentIndex is the number of a device that no host has.
+// absentIndex is an NBD device number that does not exist on any host.
 const absentIndex = 999_999
 
-// request is a command to the kernel. The tests spell out the numbers of linux/nbd-netlink.h.
+// request is a netlink command sent to the kernel. The tests use the literal numbers from
+// linux/nbd-netlink.h.
 type request struct {
 	command    uint8
 	attributes map[uint16][]byte
 }
 
-// simulatedKernel records the requests of the returned Devices, and answers each with errno, or
-// with the index of a new device.
+// simulatedKernel returns a Devices backed by a fake kernel, and the requests that it receives. The
+// fake fails each request with errno or, if errno is 0, replies with the index of a new device.
 func simulatedKernel(t *testing.T, errno unix.Errno) (*Devices, *[]request) {
 	var requests []request
 	conn := genltest.Dial(func(m genetlink.Message, _ netlink.Message) ([]genetlink.Message, error) {
@@ -56,7 +57,7 @@ func attribute(t *testing.T, kind uint16, data []byte) []byte {
 	return b
 }
 
-// socket returns a socket, and the list of sockets that names it to the kernel.
+// socket returns a new socket and the encoded netlink socket list that refers to it.
 func socket(t *testing.T) (*os.File, []byte) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")

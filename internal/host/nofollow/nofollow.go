@@ -61,7 +61,7 @@ func Chown(path string, uid, gid int) error {
 	return os.Chown(procPath(f), uid, gid)
 }
 
-// open opens path and verifies that it has the given file type and no other name.
+// open opens path and verifies that the file has the given type and no other hard links.
 func open(path string, flags int, perm, fileType fs.FileMode) (*os.File, error) {
 	unsafe := &fs.PathError{Op: "open", Path: path, Err: ErrUnsafe}
 	f, err := os.OpenFile(path, flags|unix.O_NOFOLLOW, perm)

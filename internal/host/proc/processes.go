@@ -237,7 +237,7 @@ func (s *Processes) KillAll() int {
 		s.opts.Log.Error("failed to kill cgroups", "err", err)
 	}
 	for id, one := range s.byID {
-		if one.pid != 0 { // Otherwise start notices and kills it.
+		if one.pid != 0 { // If the process is still starting, start rechecks the permission to run and kills it.
 			s.signal(id, one)
 		}
 	}

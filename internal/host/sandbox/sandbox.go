@@ -18,16 +18,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The range of sandbox users starts directly above that of guests (package confine). Containers
-// (package runc) skip it.
+// firstUser and userCount define the UID range for sandboxes. The range starts directly above the
+// guest UIDs (package confine), and containers (package runc) do not use it.
 const (
 	firstUser = 0x7100_0000
 	userCount = 1 << 24
 )
 
-// limitMemory is a shell script that runs its arguments with at most 2 GiB of data. The program
-// also becomes the OOM killer's first choice; it would otherwise inherit the daemon's protection.
-// Setting the limit fails only if the limit is lower already.
+// limitMemory is a shell script that runs its arguments as a command with a 2 GiB data segment
+// limit. It also makes the command the OOM killer's first choice, because the command would
+// otherwise inherit the daemon's OOM protection. The ulimit call fails only if the limit is already
+// lower.
 const limitMemory = `ulimit -d 2097152 2>/dev/null; echo 1000 >/proc/self/oom_score_adj; exec "$@"`
 
 // Sandbox is a user ID and the files granted to it. It is not safe for concurrent use.
@@ -50,8 +51,8 @@ func New() *Sandbox {
 // Group returns the sandbox's group ID, or 0 if programs run as the caller.
 func (s *Sandbox) Group() uint32 { return s.id }
 
-// Input lets the program read a file until Close, and returns the path that the program must
-// use. Input changes the file's group and mode, so the file must be the caller's own.
+// Input lets the program read a file until Close, and returns the path that the program must use.
+// Input changes the file's group and mode, so the caller must own the file.
 func (s *Sandbox) Input(path string) (string, error) { return s.grant(path, os.O_RDONLY, 0o640) }
 
 // Output is like Input, but the program may also write to the file.
@@ -75,7 +76,8 @@ func (s *Sandbox) grant(path string, flag int, mode os.FileMode) (string, error)
 	return inside, nil
 }
 
-// Pass makes the program inherit f, and returns the descriptor's number there. Close closes f.
+// Pass makes the program inherit f, and returns the descriptor number that f will have in the
+// program. Close closes f.
 func (s *Sandbox) Pass(f *os.File) int {
 	s.files = append(s.files, f)
 	return 2 + len(s.files)
@@ -94,7 +96,7 @@ func (s *Sandbox) Command(ctx context.Context, name string, args ...string) *exe
 	cmd.Env, cmd.Dir = []string{}, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: s.id, Gid: s.id}}
 	if canCreateNamespaces() {
-		// The PID namespace also ends every process that the program leaves behind.
+		// The PID namespace also ensures that the program's descendants are killed when it exits.
 		cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWIPC
 	}
 	return cmd

@@ -111,8 +111,8 @@ func (c *Client) startFence(ctx context.Context) error {
 	return nil
 }
 
-// Lost returns a channel that is closed when the supervisor is gone, and with it the guarantee that
-// guests are fenced.
+// Lost returns a channel that is closed when the connection to the supervisor is lost. From then
+// on, guests are no longer guaranteed to be fenced.
 func (c *Client) Lost() <-chan struct{} { return c.lost }
 
 // Close closes the connection.
@@ -155,8 +155,9 @@ func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
 	return err
 }
 
-// LimitDeadline lowers the deadline to until if it is currently later. A supervisor that does not
-// support this is never given a deadline that would need lowering.
+// LimitDeadline moves the deadline back to until if it is currently later. If the supervisor is too
+// old to support this, the request is not sent; such a supervisor is never given a deadline that
+// would need to be moved back.
 func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 	if c.fence != nil {
 		if err := c.fence.lower(until); err != nil {

@@ -43,7 +43,8 @@ func (c *conn) serve(ctx context.Context) error {
 			return err
 		}
 		do := c.begin(ctx, r)
-		// A kill waits for the guest to exit, which must not delay a renewal.
+		// Handle requests concurrently: a kill request waits for the guest to exit, and must not
+		// delay a deadline extension.
 		jobs.Go(do)
 	}
 	if err := in.Err(); err != nil {
@@ -94,7 +95,8 @@ func (c *conn) handle(ctx context.Context, r request) {
 	case opDrop:
 		c.fdStore.drop(r.ID)
 	case opList:
-		// A guest's exit notification must follow every list that includes the guest.
+		// Hold sendMu while listing, so that a guest's exit notification is never sent before a
+		// list that still includes the guest.
 		c.sendMu.Lock()
 		defer c.sendMu.Unlock()
 		a.Guests = c.guests.List()

@@ -11,7 +11,8 @@ import (
 type fence struct {
 	now   func() time.Duration
 	alarm alarmSetter
-	// after is the grace period that lets the other fence act first.
+	// after is a grace period past the deadline. It lets the supervisor's fence act before the
+	// daemon's.
 	after time.Duration
 	kill  func()
 
@@ -24,8 +25,8 @@ type alarmSetter interface {
 	set(at time.Duration) error
 }
 
-// fenceAfter is how long the daemon waits for the supervisor to act first. It is shorter than the
-// safety margin of every lease.
+// fenceAfter is how long after the deadline the daemon waits for the supervisor to kill the guests
+// before killing them itself. It is shorter than the safety margin of every lease.
 const fenceAfter = 50 * time.Millisecond
 
 // extend moves the deadline later. It never moves it earlier.

@@ -192,7 +192,8 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// The new daemon after a restart has a shorter lease than the one that covered the restart.
+// The deadline can be moved earlier. This is needed after a daemon restart, when the new daemon's
+// lease is shorter than the lease that covered the restart.
 func TestDeadlineIsLowered(t *testing.T) {
 	w := newHarness(t, "")
 	w.must("deadline 1h")
@@ -356,8 +357,8 @@ func TestWatchdogStarves(t *testing.T) {
 	}
 }
 
-// An abandoned start request is followed by a kill. Whichever is processed first, nothing is left
-// running.
+// A daemon that abandons a start request follows it with a kill request. Whichever request the
+// supervisor processes first, no process is left running.
 func TestKillRacesWithStart(t *testing.T) {
 	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})
 	if err != nil {

@@ -66,7 +66,8 @@ type response struct {
 	PID    int            `json:"pid,omitempty"`
 	Guests []proc.Running `json:"guests,omitempty"`
 	Exited string         `json:"exited,omitempty"`
-	// Exit describes the exit being notified. Exits lists earlier exits.
+	// Exit describes the exit that this notification reports. Exits lists earlier exits, in reply
+	// to an opExits request.
 	Exit  *proc.Exit  `json:"exit,omitempty"`
 	Exits []proc.Exit `json:"exits,omitempty"`
 	About *About      `json:"about,omitempty"`

@@ -22,7 +22,8 @@ func (m serviceManager) notify(lines ...string) {
 	}
 }
 
-// status reports the server's current activity. serving indicates that startup is complete.
+// status sends the server's current activity to the service manager. serving indicates that startup
+// is complete.
 func (m serviceManager) status(serving bool, text string) {
 	lines := []string{"STATUS=" + strings.Join(strings.Fields(text), " ")}
 	if serving {

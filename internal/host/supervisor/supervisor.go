@@ -37,8 +37,8 @@ type Options struct {
 	// FatalExitCode is the exit code with which the daemon reports a permanent failure. The daemon
 	// is then not restarted.
 	FatalExitCode int
-	// StopTimeout is how long a stopping daemon may spend on its machines before it detaches its
-	// volumes.
+	// StopTimeout is how long a stopping daemon may spend migrating or shutting down its machines
+	// before it detaches its volumes.
 	StopTimeout time.Duration
 	// Output receives the daemon's output. If nil, the daemon inherits the supervisor's stdout and
 	// stderr.
@@ -57,8 +57,9 @@ const (
 	// connection. childFD is that descriptor.
 	fdEnv   = "ARGON_GUARD_FD"
 	childFD = 3
-	// featuresEnv lists the features that the supervisor supports beyond those of its first
-	// version. After an upgrade, the daemon is newer than the supervisor.
+	// featuresEnv is the environment variable that lists the features that the supervisor supports
+	// beyond those of its first version. The daemon needs the list because, after an upgrade, it is
+	// newer than the supervisor.
 	featuresEnv       = "ARGON_GUARD_KNOWS"
 	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts"
 	// storedFilesEnv holds the names in the fd store as a JSON array. The corresponding descriptors

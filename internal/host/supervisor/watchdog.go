@@ -19,8 +19,8 @@ type watchdog struct {
 }
 
 const (
-	// feedInterval is the feed interval if the driver does not report its timeout, and the maximum
-	// otherwise.
+	// feedInterval is the longest interval between feeds of the watchdog. A shorter interval is
+	// used if the driver reports a timeout that requires it.
 	feedInterval = time.Second
 	// feedsPerTimeout is the number of feeds per watchdog timeout.
 	feedsPerTimeout = 4

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// maxQueuedFrames bounds the frames waiting to be written. During a live checkpoint, pages that
-	// the guest is about to overwrite must be accepted immediately.
+	// maxQueuedFrames bounds the frames waiting to be written. The queue absorbs bursts during a
+	// live checkpoint, when a page that the guest is about to overwrite must be accepted
+	// immediately.
 	maxQueuedFrames = 64
 	// compressors is the number of frames compressed concurrently.
 	compressors = 2

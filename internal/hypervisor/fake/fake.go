@@ -25,7 +25,7 @@ type Hypervisor struct {
 	fail         error
 	overlapping  []string
 	machineTypes []string
-	// Census, if set, tracks which guests are running.
+	// Census, if set, records each time that two guests run simultaneously.
 	Census *Census
 }
 

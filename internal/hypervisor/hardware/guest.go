@@ -20,7 +20,7 @@ func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 		Boot: hypervisor.Boot(omitDefault(record.FormatEnum(resolved.GetBoot()), "disk")), BootOnce: hypervisor.Boot(record.FormatEnum(h.GetBootOnce())),
 		LocalTime: resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
-	g.CDDrive = h.GetCdDrive() || g.Plain // other guests get a CD drive at the next start after they need one
+	g.CDDrive = h.GetCdDrive() || g.Plain // guests with virtio drivers get a CD drive on demand, at their next start
 	return g
 }
 
@@ -55,9 +55,9 @@ func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 	return list
 }
 
-// Disk returns the bus on which a volume of the given medium is attached. A firmware or TPM volume
-// that the current hardware does not use stays idle, so its state is kept in case that hardware is
-// enabled again.
+// Disk returns the bus on which a volume of the given medium is attached. For a firmware or TPM
+// volume that the current hardware does not use, it returns hypervisor.Idle. Such a volume keeps
+// its state in case that hardware is enabled again.
 func Disk(s *argonv1.MachineSpec, medium argonv1.Medium) hypervisor.Bus {
 	switch {
 	case medium == argonv1.Medium_MEDIUM_UNSPECIFIED:

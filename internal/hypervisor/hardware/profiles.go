@@ -177,7 +177,7 @@ func field(value protoreflect.Enum) protoreflect.FieldDescriptor {
 			return f
 		}
 	}
-	panic(fmt.Sprintf("no model field has type %s", value.Descriptor().FullName())) // only an untested profile can get here
+	panic(fmt.Sprintf("no model field has type %s", value.Descriptor().FullName())) // reached only if a profile is invalid, which the tests catch
 }
 
 // Field returns the name of the model field that the setting applies to.

@@ -23,8 +23,9 @@ type Options struct {
 	// Open creates the hypervisor, as a starting daemon would. The returned function closes it and
 	// leaves its guests running.
 	Open func() (h hypervisor.Hypervisor, closeFn func())
-	// Spec returns the spec of a guest that echoes "hello" and a number typed on its console, and
-	// shuts down when its power button is pressed. All specs have the same single disk.
+	// Spec returns the spec of a test guest. The guest must echo console input of the form "hello"
+	// plus a number, and must shut down when its power button is pressed. All specs have the same
+	// single disk.
 	Spec func(id string) hypervisor.Spec
 	// Connect dials a guest that is waiting for an incoming migration.
 	Connect func(g hypervisor.Guest, dir string) (net.Conn, error)
@@ -167,7 +168,7 @@ func (r *run) testStart(id string) hypervisor.Guest {
 	return g
 }
 
-// testAdopt checks that a restarted daemon adopts the guest of its predecessor.
+// testAdopt checks that a restarted daemon adopts a guest that the previous daemon process started.
 func (r *run) testAdopt(g hypervisor.Guest) hypervisor.Guest {
 	r.closeHypervisor()
 	r.h, r.closeHypervisor = r.Open()

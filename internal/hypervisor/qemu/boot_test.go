@@ -20,7 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-// medium attaches another volume with the given content to the guest's spec.
+// attachVolume adds another volume with the given content to the guest's spec.
 func (w *fixture) medium(bus hypervisor.Bus, content []byte) *hypervisor.Disk {
 	w.t.Helper()
 	d := hypervisor.Disk{Slot: len(w.spec.Disks), Bus: bus, Socket: filepath.Join(w.dir, string(bus)), Export: "m"}

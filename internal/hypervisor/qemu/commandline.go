@@ -20,7 +20,8 @@ const openTimeout = 20 * time.Second
 // instead of exiting when the guest powers off, so that a shutdown can be distinguished from a
 // crash. noOutbound blocks the guest's outbound network access.
 func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
-	// Another server supplies the name, and QEMU would take KEY=VALUE for an option.
+	// The machine type comes from another server. Reject values that QEMU would parse as KEY=VALUE
+	// options.
 	if strings.ContainsAny(s.Machine, "=,") {
 		return nil, fmt.Errorf("invalid machine type %.64q", s.Machine)
 	}
@@ -50,7 +51,7 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 	if !s.Model.Plain {
 		args = append(args, randomArgs(s)...)
 	}
-	if s.Hotplug.CPUs > 0 { // the default is one queue per boot vCPU, which could differ on a migration target
+	if s.Hotplug.CPUs > 0 { // QEMU defaults to one queue per boot vCPU, and that count could differ on a migration target
 		args = append(args, "-global", fmt.Sprintf("virtio-blk-pci.num-queues=%d", s.Hotplug.CPUs))
 	}
 	if s.Generation != "" {

@@ -65,7 +65,7 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// QEMU supports every CPU feature of every level.
+// QEMU must recognize every CPU feature of every x86-64 microarchitecture level.
 func TestProcessors(t *testing.T) {
 	out, err := exec.Command(DefaultBinary, "-cpu", "help").Output()
 	if err != nil {
@@ -79,7 +79,8 @@ func TestProcessors(t *testing.T) {
 	}
 }
 
-// The machine type comes from the source of a migration, or from the server that took a checkpoint.
+// The machine type is untrusted input, because it comes from a migration source or from the server
+// that took a checkpoint. It must not be able to inject QEMU options.
 func TestMachineTypeCannotSetOptions(t *testing.T) {
 	for name, valid := range map[string]bool{
 		"pc-i440fx-7.2": true, "pc-q35-rhel9.2.0": true, "firmware=/etc/passwd": false, "kernel=bzImage": false, "pc,accel=kvm": false,

@@ -54,8 +54,8 @@ func (g *guest) checkMigratable(ctx context.Context) error {
 }
 
 // Devices implements hypervisor.Plugger. It returns ErrOldGuest for guests started by an older
-// version, whose devices have no IDs. Such guests are recognized by their lack of a named disk,
-// since every guest has a boot disk.
+// version, whose devices have no IDs. Every guest has a boot disk, so a guest with no named disk
+// must be such a guest.
 func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 	names, err := g.deviceIDs(ctx)
 	if err != nil {

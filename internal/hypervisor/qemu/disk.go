@@ -19,8 +19,8 @@ import (
 // diskNode returns the name of the throttle node for slot i.
 func diskNode(i int) string { return fmt.Sprintf("disk%d", i) }
 
-// nodeOf returns the name of the throttle node for any volume. Firmware and TPM stores have
-// distinct names because they have no device to identify them.
+// nodeOf returns the name of the throttle node for any volume. Firmware and TPM volumes have no
+// guest device, so a separate name prefix identifies them.
 func nodeOf(d hypervisor.Disk) string {
 	if isStore(d) {
 		return storeNode(d.Slot)
@@ -76,10 +76,12 @@ func throttleNode(d hypervisor.Disk, file any) map[string]any {
 	}
 }
 
-// diskArgs returns the arguments that connect to a volume, which diskDevice then attaches. A full
-// volume pauses the guest instead of returning an I/O error, unless ReportErrors is set. The disk
-// geometry is a fixed placeholder. QEMU would otherwise read the disk at startup to guess one, and
-// an incoming guest's disk cannot be read until the migration completes.
+// diskArgs returns the arguments that connect to a volume. diskDevice then attaches the volume to
+// the guest. A volume that is out of space pauses the guest instead of returning an I/O error,
+// unless ReportErrors is set.
+//
+// The disk geometry is a fixed placeholder. Without it, QEMU would read the disk at startup to
+// guess the geometry, but an incoming guest's disk cannot be read until the migration completes.
 func diskArgs(d hypervisor.Disk) ([]string, error) {
 	backend, err := json.Marshal(throttleNode(d, volumeNode(lowerNode(d.Slot), d)))
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 // A disk can be grown repeatedly while in use and keeps its data. Growing is idempotent and also
-// works in another run of the daemon.
+// works after a daemon restart.
 func TestGrowDisk(t *testing.T) {
 	t.Run("in the main loop", func(t *testing.T) { growDisk(t, false) })
 	t.Run("with an iothread", func(t *testing.T) { growDisk(t, true) })

@@ -1,14 +1,14 @@
 // Package qemu runs guests with QEMU.
 //
 // It builds QEMU's command line, drives its monitor (qmp), gives access to each guest's serial
-// console, display and guest agent (qga), and detects the available accelerator. It does not decide
-// which guests run; the agent does. It is also not the guests' parent process. The supervisor is,
-// so guests keep running when the daemon exits.
+// console, display and guest agent (qga), and detects the available accelerator. The server's
+// agent, not this package, decides which guests run. QEMU processes are children of the supervisor
+// rather than of the daemon, so guests keep running when the daemon exits.
 //
 // A guest's directory contains:
 //
 //	qmp.sock      QMP monitor; one client at a time
-//	console.sock  serial port; one client at a time, which multiplexes it
+//	console.sock  serial port; one client at a time, so the daemon multiplexes it
 //	console.log   most recent console output
 //	agent.sock    guest agent channel; one client at a time
 //	vnc.sock      VNC display

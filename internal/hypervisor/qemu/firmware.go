@@ -49,8 +49,8 @@ func findFirmware(m hypervisor.Model) (code, vars string, err error) {
 }
 
 // firmwareArgs returns the arguments for the UEFI firmware and its variable store volume. A guest
-// without that volume gets fresh variables, because the previous ones may have been lost with
-// another server and the guest must still start.
+// without that volume gets fresh variables from the template. Its previous variables may have been
+// on a server that failed, and the guest must still start.
 func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 	code, vars, err := findFirmware(s.Model)
 	if err != nil {

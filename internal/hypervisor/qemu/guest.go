@@ -156,8 +156,8 @@ func (g *guest) connected() (*qmp.Client, error) {
 // statusTimeout bounds a status query.
 const statusTimeout = time.Second
 
-// Status implements hypervisor.Guest. An unresponsive QEMU may be busy, or may have been stopped by
-// a signal.
+// Status implements hypervisor.Guest. If QEMU does not respond in time, Status reports Halted when
+// a signal has stopped the process, and otherwise returns the error.
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()

@@ -32,8 +32,8 @@ type Options struct {
 	Runner proc.Runner
 	// Dir returns a guest's directory.
 	Dir func(guestID string) string
-	// Credential is the identity that the accelerator probe runs as. It should match that of real
-	// guests. If nil, the current process's identity is used.
+	// Credential is the user and group that the accelerator probe runs as. It should match the
+	// credential of real guests. If nil, the probe runs with the current process's credential.
 	Credential *syscall.Credential
 	// SpoolDir holds guest memory while it is being saved, in unlinked files as large as the
 	// guest's memory. It defaults to the system's temporary directory.
@@ -110,7 +110,8 @@ func (h *Hypervisor) start(ctx context.Context, spec hypervisor.Spec, begin func
 	return g, nil
 }
 
-// incoming holds the arguments for a QEMU whose incoming migration source is set later.
+// incoming holds the arguments that start QEMU as a migration target. The source of the stream is
+// set later through QMP.
 var incoming = []string{"-incoming", "defer"}
 
 // capabilities lists the disk and network kinds that commandLine and device.go support.
@@ -236,8 +237,8 @@ func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, er
 	done := h.opts.Runner.Done(id)
 	changed := make(chan struct{}, 1)
 	var client *qmp.Client
-	// A QEMU stopped by a signal does not respond. The monitor is connected after the process
-	// continues; until then the guest's status is Halted.
+	// A QEMU process that was stopped by a signal does not respond, so connecting to its monitor is
+	// deferred until the process continues. Until then, the guest's status is Halted.
 	if !isStopped(pid) {
 		var err error
 		if client, err = dialMonitor(ctx, dir, pid, done, notifyOnChange(changed)); err != nil {

@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file works around a bug in QEMU 7.2, which aborts when a node in an iothread gets a new
-// child, as happens when a disk grows. While a guest is paused, its disks run in the main loop
-// (docs/decisions/0063).
+// This file works around a bug in QEMU 7.2, which aborts when a block node in an iothread gets a
+// new child node, as happens when a disk grows. The workaround is to pause the guest, because a
+// paused guest's disks run in QEMU's main loop instead (docs/decisions/0063).
 
 func iothreadID(slot int) string { return diskNode(slot) + "-thread" }
 

@@ -24,8 +24,8 @@ import (
 //
 // Memory is first saved to an unlinked, preallocated spool file on the local disk. The guest
 // therefore waits only for its own server, and QEMU can finish even if the daemon exits. This
-// matters because a guest hangs permanently if a live save fails (observed with QEMU 7.2: the
-// thread that would unprotect the page being written has exited).
+// matters because a guest hangs permanently if a live save fails. In QEMU 7.2, the guest then
+// blocks on a write-protected page, and the thread that would lift the protection has exited.
 
 const (
 	// liveSnapshotCap is the QEMU capability that saves a point-in-time copy of memory while the

@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// save saves a guest's memory, as a checkpoint does if live is true and as a suspend does
-// otherwise.
+// save saves a guest's memory. If live is true, the guest keeps running, as for a checkpoint.
+// Otherwise it stays paused, as for a suspend.
 func save(t *testing.T, g *guest, live bool) []byte {
 	t.Helper()
 	mode, err := g.PrepareSave(t.Context())
@@ -47,8 +47,8 @@ func save(t *testing.T, g *guest, live bool) []byte {
 	return memory
 }
 
-// restore creates a guest from saved memory, as another server would. The disk is made unbootable
-// first.
+// restore creates a guest from saved memory, as another server would. It first erases the boot
+// sector, so that the guest cannot come up by booting.
 func (w *fixture) restore(memory io.Reader, platform hypervisor.Platform) (*guest, error) {
 	w.t.Helper()
 	w.write(0, make([]byte, 512))
@@ -69,7 +69,7 @@ const (
 	restoreGenerationID = "0d3b8a37-54a7-4c3a-9f0e-51c7d0a2be02"
 )
 
-// generation returns a UUID in the byte order that it has in guest memory.
+// generation converts a VM generation ID to the byte order used in guest memory.
 func generation(t *testing.T, uuid string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.ReplaceAll(uuid, "-", ""))

@@ -16,9 +16,9 @@ import (
 // This file implements live migration. It uses the terms of QEMU's qapi/migration.json.
 
 const (
-	// minDowntime and maxDowntime bound the pause allowed for the final memory transfer. A guest
-	// that dirties memory too fast is throttled and also gets a higher limit as the passes
-	// accumulate.
+	// minDowntime and maxDowntime bound the pause allowed for the final memory transfer. If a guest
+	// dirties memory too fast, QEMU throttles its vCPUs, and the allowed pause grows with the
+	// number of passes over memory.
 	minDowntime = 30 * time.Millisecond
 	maxDowntime = 500 * time.Millisecond
 	// passesPerDoubling is the number of passes over memory after which the downtime limit doubles.
@@ -164,11 +164,13 @@ func (g *guest) beginSending(ctx context.Context, conn net.Conn, emulated bool) 
 	return start()
 }
 
-// emulated reports whether the guest runs under TCG. QEMU's dirty page tracking has two gaps under
-// TCG. Writes to pages that are in a vCPU's TLB when tracking starts are missed. After a later sync
-// of the dirty bitmap, so are writes to pages that were already due to be sent. The guest is
-// therefore paused briefly at the start, and its memory is sent in a single pass, without a sync,
-// before the final pause.
+// emulated reports whether the guest runs under TCG, where QEMU's dirty page tracking misses two
+// kinds of writes:
+//   - Writes to pages that are in a vCPU's TLB when tracking starts.
+//   - Writes, after a later sync of the dirty bitmap, to pages that were already due to be sent.
+//
+// An emulated guest is therefore paused briefly when its migration starts, and its memory is sent
+// in a single pass, without a sync, before the final pause.
 func (g *guest) emulated(ctx context.Context) (bool, error) {
 	var answer struct {
 		Enabled bool `json:"enabled"`
@@ -235,9 +237,9 @@ func (g *guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
 	return g.settled(ctx)
 }
 
-// settled waits until QEMU has finalized a completed migration. Only then does the guest's run
-// state change and do the timing statistics become final (migration_iteration_finish in
-// migration/migration.c). QEMU sends no event for this.
+// awaitFinalized waits until QEMU has finalized a completed migration. The guest's run state
+// changes, and the timing statistics become final, only at that point (migration_iteration_finish
+// in migration/migration.c). QEMU sends no event for this.
 func (g *guest) settled(ctx context.Context) (hypervisor.Transfer, error) {
 	for {
 		s, err := g.Status(ctx)
@@ -325,8 +327,8 @@ func (g *guest) migration(ctx context.Context) (*migration, error) {
 	return m, g.execute(ctx, "query-migrate", m)
 }
 
-// await waits until the migration reaches status. If each is not nil, it is called after every
-// earlier poll.
+// await polls until the migration reaches status. If each is not nil, await calls it after every
+// poll that finds the migration still in progress.
 func (g *guest) await(ctx context.Context, status string, each func(hypervisor.Transfer) error) (hypervisor.Transfer, error) {
 	for {
 		m, err := g.migration(ctx)

@@ -60,7 +60,8 @@ func status(t *testing.T, g hypervisor.Guest) hypervisor.RunState {
 	return s.State
 }
 
-// A guest resumes in another QEMU process, which does not access the disk until it is resumed.
+// A migrated guest resumes in another QEMU process. That process does not access the disk until the
+// guest is resumed.
 func TestMigrate(t *testing.T) {
 	w := newFixture(t)
 	g := w.start()

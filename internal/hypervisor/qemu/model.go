@@ -87,8 +87,9 @@ func portArgs() []string {
 
 func portID(slot int) string { return fmt.Sprintf("port%d", slot) }
 
-// diskOn returns a disk's driver and address. IDE and SATA have few ports and no hotplug, so they
-// use the disk's ordinal n instead of its slot: media and firmware stores take up slots too.
+// diskOn returns a disk's driver and address. IDE and SATA have few ports and no hotplug, so their
+// disks are addressed by n, the position among the guest's disks. Slot numbers would waste ports,
+// because removable media and firmware volumes also occupy slots.
 func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	switch d.Bus {
 	case hypervisor.SCSI:

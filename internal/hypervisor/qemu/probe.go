@@ -20,8 +20,9 @@ const (
 	kvmDevice = "/dev/kvm"
 	// tcgProbeTimeout bounds the boot sector probe under emulation, which normally takes 200 ms.
 	tcgProbeTimeout = 30 * time.Second
-	// minKVMProbeTimeout and maxKVMProbeTimeout clamp the time allowed under KVM. The emulated run
-	// is an unreliable baseline, because this process may have stalled during it.
+	// minKVMProbeTimeout and maxKVMProbeTimeout clamp the timeout of the KVM probe. The timeout is
+	// derived from the duration of the emulated probe, which is unreliable because this process may
+	// have stalled during it.
 	minKVMProbeTimeout, maxKVMProbeTimeout = time.Second / 2, 2 * time.Second
 	// kernelProbeTimeout bounds the wait for a kernel's first message.
 	kernelProbeTimeout = 15 * time.Second
@@ -131,7 +132,7 @@ func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, tim
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=4", "-drive", "format=raw,if=ide,file=/proc/self/fd/3"), "", disk)
 	var exit *exec.ExitError
 	switch {
-	case time.Since(began) > timeout: // also if this process stalled while QEMU kept running
+	case time.Since(began) > timeout: // a probe that finished late also fails, as when this process stalled while QEMU kept running
 		return errNoProgress
 	case errors.As(err, &exit) && exit.ExitCode() == exitCode:
 		return nil

@@ -12,9 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file implements vCPU and memory hotplug. Extra memory is a virtio-mem device, of which the
-// guest plugs the requested size. vCPUs are added in order, so that a migration target or restored
-// guest can simply start with the same count.
+// This file implements vCPU and memory hotplug. Extra memory comes from a virtio-mem device: the
+// host sets a requested size, and the guest plugs that much memory. vCPUs are added in slot order,
+// so that a migration target or a restored guest can simply start with the same number of vCPUs.
 
 const moreMemoryID = "more-memory"
 
@@ -32,8 +32,8 @@ func memory(s hypervisor.Spec) string {
 	return fmt.Sprintf("%dk,maxmem=%dk", s.Hotplug.BootMemoryBytes>>10, s.Hotplug.MemoryBytes>>10)
 }
 
-// randomArgs returns the arguments for the RNG device and for the virtio-mem device, which shares
-// its PCI slot because no other is free.
+// randomArgs returns the arguments for the RNG device and for the virtio-mem device. The two share
+// a PCI slot because no other slot is free.
 func randomArgs(s hypervisor.Spec) []string {
 	grows := s.Hotplug.MemoryBytes > 0
 	args := []string{"-object", "rng-builtin,id=random", "-device", "virtio-rng-pci,rng=random," + sharedSlotAddr(slotRandom, grows)}

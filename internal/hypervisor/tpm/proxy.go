@@ -19,7 +19,8 @@ import (
 const (
 	// stateFile is the file in which swtpm stores the TPM's non-volatile state.
 	stateFile = "tpm2-00.permall"
-	// maxMessage exceeds the size of a TPM's command buffer.
+	// maxMessage is the size of a message buffer in bytes. It is larger than any TPM's command
+	// buffer.
 	maxMessage = 64 << 10
 	// retryInterval is the delay between attempts to write to the volume.
 	retryInterval = 100 * time.Millisecond
@@ -106,7 +107,8 @@ func (p *proxy) withVolume(do func(device) error) error {
 }
 
 // control forwards the hypervisor's control messages to swtpm. When the hypervisor passes the
-// socket for guest commands (CMD_SET_DATAFD in swtpm_ioctls(3)), the proxy substitutes its own.
+// socket for guest commands (CMD_SET_DATAFD in swtpm_ioctls(3)), the proxy keeps that socket and
+// passes swtpm a new one, so that it can relay the commands.
 func (p *proxy) control(from, to *os.File) error {
 	data := make([]byte, maxMessage)
 	for {
@@ -136,7 +138,8 @@ func (p *proxy) interpose(to *os.File, message []byte, commands *os.File) error 
 	return err
 }
 
-// relay hands commands on, and each answer after save.
+// relay forwards the guest's commands to the TPM. It calls save before it returns each response to
+// the guest.
 func relay(guest, tpm io.ReadWriter, save func() error) error {
 	for {
 		command, err := receive(guest)

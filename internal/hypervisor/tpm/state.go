@@ -48,8 +48,9 @@ func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 			state, count = half[stateAt:end], n
 		}
 	}
-	// The first state goes into the second half, so a non-zero first half indicates corruption.
-	// Replacing a damaged TPM with a new one would silently lose its keys.
+	// The first state is written to the second half. If no state is intact but the first half has
+	// been written, the volume is therefore corrupt. Starting with a new TPM would silently lose
+	// the keys.
 	if count == 0 && !bytes.Equal(all[:stateAt], make([]byte, stateAt)) {
 		return nil, 0, fmt.Errorf("%w: volume is damaged: roll the machine back to a snapshot", errInvalidState)
 	}
@@ -66,7 +67,7 @@ func write(v device, state []byte) error {
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(newest, state) { // an earlier attempt's flush is unconfirmed, so the other half may hold the only durable state
+	if bytes.Equal(newest, state) { // an earlier attempt wrote this state but may not have flushed it; the other half may hold the only durable state, so leave it alone
 		return v.Flush()
 	}
 	count++

@@ -16,7 +16,8 @@ type Report struct {
 	// before the root disk is mounted; it is nil if unknown.
 	kernel  string
 	drivers map[string]bool
-	// disks and nics list the references to devices by location-dependent names.
+	// disks and nics list the places where configuration files use a device name that depends on
+	// the hardware, such as /dev/sda1 or eno1.
 	disks, nics []deviceRef
 }
 

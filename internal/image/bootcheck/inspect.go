@@ -31,7 +31,8 @@ var (
 
 // dir is a directory in a guest's file system. Unreadable files and directories appear empty.
 type dir struct {
-	// run passes the output of "ls" or "cat" on a path to read.
+	// run executes a GRUB command, "ls" or "cat" on a path, and passes the command's output to the
+	// read callback.
 	run  func(read func(io.Reader) error, args ...string) error
 	path string
 }

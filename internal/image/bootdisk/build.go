@@ -31,7 +31,7 @@ const (
 	mib         = 1 << 20
 	// MinMemory is the memory that a machine needs to boot such a disk, in bytes.
 	MinMemory = 128 * mib
-	// unpackHeadroom is the extra memory needed to unpack the initramfs.
+	// unpackHeadroom is the extra memory in bytes that is needed to unpack the initramfs.
 	unpackHeadroom = 24 * mib
 )
 

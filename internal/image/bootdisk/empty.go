@@ -18,8 +18,8 @@ import (
 
 const gib = 1024 * mib
 
-// xfsSizes lists the sizes of the XFS templates in bytes. An XFS that has grown much more than
-// eightfold would have too many allocation groups.
+// xfsSizes lists the sizes of the XFS templates in bytes. Several sizes are needed because an XFS
+// that has grown much more than eightfold has too many allocation groups.
 var xfsSizes = []int64{300 * mib, 2 * gib, 16 * gib, 128 * gib, 1024 * gib}
 
 // ext4Size is the size of the only ext4 template. A grown ext4 is as good as one created at full
@@ -57,7 +57,8 @@ func addEmpty(ctx context.Context, a *archive, kind string, sizes []int64, fill 
 	return ctx.Err()
 }
 
-// pack calls fill on a temporary file of the given size and returns the packed result.
+// pack calls fill to format a temporary file of the given size, and returns the result as encoded
+// by emptyfs.Pack.
 func pack(size int64, fill func(file string) error) (pack []byte, err error) {
 	f, err := os.CreateTemp("", "argon-empty-")
 	if err != nil {

@@ -90,8 +90,9 @@ type loadRegion struct {
 
 func (p loadRegion) chunks() uint32 { return (p.size + chunkSize - 1) / chunkSize }
 
-// bootSector returns the first sector of a disk on which the setup code and the given regions
-// follow, each padded to whole chunks. The partition's start and size are in sectors.
+// bootSector returns the first sector of a disk. The setup code and then the given regions must
+// follow it on the disk, each region padded to whole chunks. The partition's start and size are in
+// sectors.
 func bootSector(parts []loadRegion, partition, sectors uint32) []byte {
 	s := make([]byte, sectorSize)
 	copy(s, bootCode[:])

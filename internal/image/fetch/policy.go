@@ -42,7 +42,7 @@ func (p Policy) check(host string, addr netip.Addr, port uint16) error {
 	endpoint := net.JoinHostPort(host, strconv.Itoa(int(port)))
 	argument := endpoint
 	if _, err := parseEntry(endpoint); err != nil {
-		argument = "HOST:PORT" // a redirect can name any host, and the operator may paste this command
+		argument = "HOST:PORT" // never put an untrusted host name from a redirect into a command that the operator may paste
 	}
 	return fmt.Errorf("%s has no public address outside the cluster and is %w: if you trust it, run `argon cluster set --add-import-allow %s`", endpoint, ErrNotAllowed, argument)
 }

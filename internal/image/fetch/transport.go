@@ -56,7 +56,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return t.direct.RoundTrip(req)
 	}
 	if err != nil {
-		err = errors.New("invalid proxy URL in the environment") // the original quotes the password
+		err = errors.New("invalid proxy URL in the environment") // the original error would reveal the proxy's password
 	} else {
 		err = t.checkProxied(req.Context(), req.URL)
 	}

@@ -20,7 +20,7 @@ type Target interface {
 type Pass struct {
 	// Copied is the number of bytes that differed, and Size is the size of the disk.
 	Copied, Size int64
-	// Compared is the time spent comparing, which is a lower bound for the final pass.
+	// Compared is the time spent comparing checksums. The final pass takes at least that long.
 	Compared time.Duration
 }
 

@@ -94,7 +94,7 @@ func (h Host) Inspect(ctx context.Context, disk string) (HostInfo, error) {
 			case "sum":
 				info.sum = checksum(rest)
 			case "size":
-				var mib int64 // sent separately from the bytes, because an old expr is limited to 32 bits
+				var mib int64 // the size may arrive as bytes plus whole MiB, because an old expr is limited to 32 bits
 				_, _ = fmt.Sscan(rest, &info.Size, &mib)
 				info.Size += mib << 20
 			case "uefi":
@@ -253,9 +253,9 @@ func cksum(data []byte) uint32 {
 	return ^crc
 }
 
-// Profile returns the hardware profile on which the host is most likely to boot as a machine. That
-// is the one closest to its own hardware, whose drivers are available before the root disk is
-// mounted. disk is the name of the first disk on the host.
+// Profile returns the hardware profile on which the host is most likely to boot as a machine. It
+// picks the profile closest to the host's own hardware, because the host has the drivers for that
+// hardware before it mounts its root disk. disk is the name of the first disk on the host.
 func (a HostInfo) Profile(disk string) string {
 	name := disk[strings.LastIndex(disk, "/")+1:]
 	system, version, _ := strings.Cut(a.System, " ")

@@ -73,7 +73,7 @@ func (m *Machine) parse(req *argonv1.ConvertMachineDefinitionRequest) (disks []*
 
 // convert converts a definition with m.converter, applies the result, and returns the disks.
 func (m *Machine) convert(format argonv1.DefinitionFormat, from io.Reader, disks []string) ([]*definedDisk, error) {
-	text, err := io.ReadAll(io.LimitReader(from, MaxDefinition+1)) // the converter rejects the extra byte
+	text, err := io.ReadAll(io.LimitReader(from, MaxDefinition+1)) // read one byte too many, so that the converter rejects an oversized definition
 	if err != nil {
 		return nil, err
 	}

@@ -57,8 +57,8 @@ func (m *Machine) proxmox(ctx context.Context, from io.Reader) error {
 	return archive.Extract(ctx)
 }
 
-// readProxmox applies a machine's configuration and returns disks reordered with the boot disk
-// first. disks must not be empty.
+// readProxmox sets m.Spec from a Proxmox VE configuration. It returns the disk names with the boot
+// disk first. disks must not be empty.
 func (m *Machine) readProxmox(text string, disks []string) []string {
 	conf := parseProxmox(text)
 	slices.SortFunc(disks, compareNumbered)

@@ -28,8 +28,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// open imports first together with other files whose content is their own name. It fails the test
-// if scratch files are left behind.
+// open runs an import of one file with the content first, and of additional files named others.
+// Each additional file contains its own name. open fails the test if scratch files are left behind.
 func open(t *testing.T, first []byte, others ...string) (summary string, disks []string, err error) {
 	scratch := t.TempDir()
 	defer func() { must(t, os.Remove(scratch)) }()

@@ -20,9 +20,10 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file serves machines on a bridged network. The physical network has its own DHCP server, and
-// this host may run one too, so no DHCP traffic is sent to or received from that network. Each
-// machine is served on its own tap device, beyond which package filter drops its requests.
+// This file serves DHCP to machines on a bridged network. The physical network has its own DHCP
+// server, and this host may run one too, so no DHCP traffic is exchanged with the physical network.
+// Each machine is served directly on its tap device, and package filter drops the machine's DHCP
+// requests before they travel any further.
 
 // bridgedServerID is the DHCP server identifier on bridged networks. No host on any network has
 // this address.
@@ -109,7 +110,7 @@ func serveDevice(f io.ReadWriter, lan int, at *net.Interface, now func() layout.
 	for {
 		n, err := f.Read(buf)
 		if errors.Is(err, unix.ENETDOWN) {
-			continue // reported once: the device is not up yet, or its guest has exited
+			continue // ENETDOWN is reported only once. The device is not up yet, or its guest has exited.
 		}
 		if err != nil {
 			return
@@ -231,9 +232,9 @@ func checksum(head []byte) uint16 {
 	return ^uint16(sum)
 }
 
-// announce sends a gratuitous ARP for a machine. The machine may have moved from another server,
-// and switches forward its traffic there until they learn its new port. They never see its DHCP
-// requests.
+// announce sends a gratuitous ARP on behalf of a machine. If the machine has moved from another
+// server, the physical switches keep forwarding its traffic to that server until they learn its new
+// port. They cannot learn the port from the machine's DHCP requests, which never reach them.
 func announce(lan int, bridge string, mac net.HardwareAddr, ip net.IP) error {
 	at, err := unix.NewIfreq(bridge)
 	if err == nil {

@@ -57,8 +57,9 @@ func Start6(now func() layout.Network) (io.Closer, error) {
 		var err error
 		return errors.Join(c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), bridge.Name) }), err)
 	}}
-	// Guest firewalls accept replies from this port. The zone is the interface index, because Go
-	// caches interface names for a minute and a network's bridge may be recreated.
+	// Send replies from the DHCPv6 server port, because guest firewalls accept them from that port.
+	// The IPv6 zone is the interface index instead of the name, because Go caches interface names
+	// for a minute and a network's bridge may be recreated.
 	at := net.UDPAddr{IP: ipam.LinkLocalGateway.AsSlice(), Port: dhcpv6.DefaultServerPort, Zone: strconv.Itoa(bridge.Index)}
 	if s.replies, err = here.ListenPacket(context.Background(), "udp6", at.String()); err != nil {
 		return nil, err
@@ -169,7 +170,8 @@ func assignAddress(r, m *dhcpv6.Message, own netip.Addr) {
 	}
 }
 
-// confirm returns the status for a Confirm message: whether the client's addresses are still valid.
+// confirm returns the status code for a Confirm message, which tells the client whether its
+// addresses are still valid.
 func confirm(m *dhcpv6.Message, own netip.Addr) *dhcpv6.OptStatusCode {
 	for _, asks := range m.Options.IANA() {
 		for _, has := range asks.Options.Addresses() {

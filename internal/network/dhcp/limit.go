@@ -6,8 +6,9 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv6"
 )
 
-// Package filter limits the rate of requests on an overlay network. On a bridged network the server
-// reads requests before the filter sees them, and applies these limits to each device itself.
+// These constants limit the rate of DHCP requests per tap device on a bridged network, where the
+// DHCP server reads requests before the packet filter sees them. On an overlay network, package
+// filter limits the rate instead.
 const (
 	requestsPerSecond = 20
 	requestBurst      = 50

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// The domain name is invalid, so a parser that decodes it fails.
+// The test messages contain an invalid domain name, so parse6 would fail if it decoded the name.
 func TestParse6SkipsDomainNames(t *testing.T) {
 	option := func(code dhcpv6.OptionCode, parts ...[]byte) []byte {
 		return dhcpv6.Options{&dhcpv6.OptionGeneric{OptionCode: code, OptionData: slices.Concat(parts...)}}.ToBytes()
@@ -40,7 +40,8 @@ func TestParse6SkipsDomainNames(t *testing.T) {
 	}
 }
 
-// repeater returns one frame from each of a number of reads, and counts writes.
+// repeater is a fake device that returns the same frame for a fixed number of reads, and counts
+// writes.
 type repeater struct {
 	frame         []byte
 	reads, writes int

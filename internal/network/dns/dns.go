@@ -28,15 +28,16 @@ const (
 	// recordTTL is the TTL of answers, in seconds. It is short because a machine that is recreated
 	// with the same name has a different address.
 	recordTTL = 5
-	// maxForwards limits one network's queries that wait for a resolver.
+	// maxForwards is the maximum number of queries per network that may be waiting for an upstream
+	// resolver.
 	maxForwards = 512
-	// maxStreams limits one network's TCP connections.
+	// maxStreams is the maximum number of TCP connections per network.
 	maxStreams = 128
 	// shutdownTimeout bounds the wait for pending replies when a network is removed.
 	shutdownTimeout = time.Second
 	// resolvConf lists this host's resolvers.
 	resolvConf = "/etc/resolv.conf"
-	// timeout applies to each resolver.
+	// timeout is how long to wait for each upstream resolver.
 	timeout = 3 * time.Second
 )
 
@@ -105,12 +106,12 @@ func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	reply := answer(n, q)
 	if reply == nil {
 		if forwarded := s.forward(workloadAt(n, w.RemoteAddr()), w.RemoteAddr().Network(), q); forwarded != nil {
-			_, _ = w.Write(forwarded) // the client retries
+			_, _ = w.Write(forwarded) // The client retries if the reply is lost.
 			return
 		}
 		reply = new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
 	}
-	_ = w.WriteMsg(reply) // the client retries
+	_ = w.WriteMsg(reply) // The client retries if the reply is lost.
 }
 
 // answer returns the network's own reply to a query, or nil if the query must be forwarded.
@@ -152,7 +153,7 @@ func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 		return records, slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
 	if name == zone || name == dhcp.Domain+"." {
-		return []dns.RR{}, true // empty non-terminals
+		return []dns.RR{}, true // These names exist but have no records (empty non-terminals).
 	}
 	machine := strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+strings.TrimSuffix(zone, "."))
 	for m := range n.All() {

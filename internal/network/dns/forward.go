@@ -12,7 +12,8 @@ import (
 // (RFC 8005) can hold thousands of pointers to one long name. Queries are therefore limited in size,
 // and the resolvers' replies, whose content a workload can also choose, are never parsed.
 
-// maxQueryBytes limits a query over TCP. Package dns limits a query over UDP to 512 bytes.
+// maxQueryBytes is the maximum size of a query over TCP. The DNS library already limits a query
+// over UDP to 512 bytes.
 const maxQueryBytes = 1024
 
 var errQueryTooLarge = errors.New("DNS query is too large")

@@ -9,15 +9,17 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Package filter limits the rate of each workload's packets. This file limits what a workload can
-// hold at one time.
+// This file limits how many forwarded queries and TCP connections each workload can have at once.
+// The packet rate of each workload is limited separately, by package filter.
 
 const (
-	// forwardsPerWorkload limits one workload's queries that wait for a resolver.
+	// forwardsPerWorkload is the maximum number of queries per workload that may be waiting for an
+	// upstream resolver.
 	forwardsPerWorkload = 64
 	// streamsPerWorkload limits one workload's TCP connections.
 	streamsPerWorkload = 16
-	// queriesPerStream keeps pipelined queries from bypassing the limit on packets.
+	// queriesPerStream is the maximum number of queries per TCP connection. It keeps pipelined
+	// queries from bypassing the packet rate limit.
 	queriesPerStream = 16
 )
 
@@ -55,8 +57,9 @@ func (s *slots) release(workload string) {
 	}
 }
 
-// workloadAt returns the name of the machine or container that has an address. It returns "" for
-// all unassigned addresses, because a guest can choose any number of link-local ones.
+// workloadAt returns the name of the machine or container that has the client's address. It returns
+// "" for any unassigned address, so that such addresses share one limit: a guest can choose any
+// number of link-local addresses.
 func workloadAt(n layout.Network, client net.Addr) string {
 	if c, ok := client.(interface{ AddrPort() netip.AddrPort }); ok {
 		ip := c.AddrPort().Addr().Unmap()
@@ -69,7 +72,8 @@ func workloadAt(n layout.Network, client net.Addr) string {
 	return ""
 }
 
-// streamListener closes each new connection for which the service has no slot.
+// streamListener is a listener that closes each new connection that would exceed the TCP connection
+// limits.
 type streamListener struct {
 	net.Listener
 	service *service

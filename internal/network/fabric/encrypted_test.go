@@ -46,7 +46,8 @@ func (s *server) enableEncryption(t testing.TB) layout.Peer {
 	return layout.Peer{Key: key.PublicKey().String(), Address: netip.MustParseAddr(id), Inner: layout.InnerAddress(id)}
 }
 
-// encryptedViewFrom is like viewFrom, for a network that is encrypted to a single peer.
+// encryptedViewFrom is like viewFrom, but returns an encrypted network with a single WireGuard
+// peer.
 func encryptedViewFrom(from string, where map[*guest]string, peer layout.Peer) layout.Network {
 	n := viewFrom(from, where)
 	n.Encrypted, n.Peers = true, []layout.Peer{peer}

@@ -75,8 +75,8 @@ type Fabric struct {
 	// hostLock gives exclusive control of this host's networks. It is nil until acquired.
 	hostLock net.Listener
 	kernel   *kernel
-	// applied holds the networks that were last applied, and errs the failures from applying them.
-	// served is true once their gateway services run.
+	// applied holds the networks that were last applied, and errs holds the errors from applying
+	// them. served is true once the gateway services of those networks are running.
 	applied []layout.Network
 	errs    networkErrors
 	served  bool
@@ -293,8 +293,9 @@ func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error)
 	return tap, err
 }
 
-// Veth creates the veth pair of an app instance's interface, and returns the host name of the peer
-// end. The container takes that end, and the pair is deleted with the container.
+// Veth creates the veth pair for an app instance's interface, and returns the device name that the
+// peer end has on the host. The container takes over the peer end, and the pair is deleted with the
+// container.
 func (f *Fabric) Veth(networkID, instanceID, mac string) (end string, err error) {
 	end = layout.VethPeerName(instanceID, mac)
 	for deadline := time.Now().Add(vethCleanupTimeout); ; time.Sleep(vethCleanupTimeout / 100) {
@@ -340,7 +341,7 @@ func (f *Fabric) attach(networkID string, open func() error) error {
 	f.served = false // the device may need its own DHCP server
 	_ = f.serve()    // Run retries and logs any failure
 	if len(networks[i].FloatingIPs) > 0 {
-		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks)) // the machine can run without them, and Run retries
+		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks)) // The machine can run without its floating IPs, and Run retries a failure.
 	}
 	return nil
 }

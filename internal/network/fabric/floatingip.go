@@ -55,7 +55,7 @@ func (f *Fabric) announce() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.kernel != nil {
-		_ = f.kernel.announce() // a neighbour that missed it resolves the address again eventually
+		_ = f.kernel.announce() // Errors are ignored: a neighbour that misses the announcement eventually resolves the address again.
 	}
 }
 
@@ -67,7 +67,7 @@ func (f *Fabric) syncFloatingIPs(networks []layout.Network) error {
 	}
 	taps, has, err := f.kernel.removeStaleIPs(networks)
 	if err == nil {
-		err = f.opts.ForwardFloatingIPs(networks) // before adding addresses, or the host would reject their traffic
+		err = f.opts.ForwardFloatingIPs(networks) // Set up forwarding before adding the addresses, or the host would reject their traffic.
 	}
 	if err == nil {
 		err = f.kernel.addFloatingIPs(taps, has, networks)
@@ -139,8 +139,8 @@ func (k *kernel) addFloatingIPs(taps map[string]netlink.Link, has map[tapAddress
 	return errors.Join(append(failed, k.announce())...)
 }
 
-// tapAddr returns ip as configured on a tap device, in a form that the host never selects as the
-// source of its own connections.
+// tapAddr returns the netlink address with which ip is configured on a tap device. Its scope and
+// flags keep the host from selecting it as the source address of the host's own connections.
 func tapAddr(ip netip.Addr) *netlink.Addr {
 	size := ip.BitLen()
 	a := &netlink.Addr{IPNet: &net.IPNet{IP: ip.AsSlice(), Mask: net.CIDRMask(size, size)}, Scope: unix.RT_SCOPE_HOST}

@@ -17,17 +17,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file adds the IPv6 parts of floatingip.go.
+// This file implements the IPv6 parts of floating IPs (see floatingip.go).
 //
-// For IPv6, Linux answers on a device only for that device's addresses and for its proxy NDP
-// entries. The bridge and its proxy entry outlive a guest, so package filter drops the
-// advertisement once no tap device has the address.
+// Linux answers a neighbour solicitation only for the receiving device's own addresses and proxy
+// NDP entries, so the bridge needs a proxy entry for each floating IP. That entry outlives the
+// guest, so package filter drops the neighbour advertisement once no tap device has the address.
 
 // proxied marks Argon's proxy NDP entries, to distinguish them from any others on the host.
 const proxied = netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED
 
-// removeStaleProxies deletes the proxy NDP entries for addresses that are not in here, and returns
-// the remaining ones.
+// removeStaleProxies deletes Argon's proxy NDP entries for addresses that are not in the set here,
+// and returns the addresses whose entries remain.
 func (k *kernel) removeStaleProxies(here map[netip.Addr]bool) (remaining map[netip.Addr]bool, err error) {
 	list, err := retryDump(func() ([][]byte, error) {
 		ask := nl.NewNetlinkRequest(unix.RTM_GETNEIGH, unix.NLM_F_DUMP)

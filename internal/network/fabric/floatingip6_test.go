@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// newOffice6 returns an office whose floating IP and machine use IPv6.
+// newFloatingIPEnv6 is like newFloatingIPEnv, but the floating IP and the machine use IPv6.
 func newOffice6(t *testing.T, ports ...layout.FloatingIPPort) *office {
 	o := newOffice(t, ports...)
 	o.machine, o.subnet = newGuest(t, "web", "52:54:00:00:00:02", "fd07::2"), subnet6

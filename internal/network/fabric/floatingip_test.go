@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// office is an external LAN with one client, and two servers that host machines in an Argon
-// network.
+// floatingIPEnv is a test topology for floating IPs: an external LAN with one client, and two
+// servers that host machines in an Argon network.
 type office struct {
 	t       *testing.T
 	client  *networktest.Host
@@ -29,7 +29,7 @@ type office struct {
 	leads   []*filter.FloatingIPs
 	machine *guest
 	subnet  netip.Prefix
-	// site is the machine's floating IP, and caller is the client's address.
+	// floatingIP is the machine's floating IP, and clientIP is the client's address.
 	site, caller netip.Addr
 	ports        []layout.FloatingIPPort
 }
@@ -90,7 +90,8 @@ func (o *office) applyOn(server int, here bool) {
 	o.servers[server].apply(n)
 }
 
-// startOn starts the machine on a server and assigns it there.
+// startOn starts the machine on a server, and applies the network there with the machine as a local
+// member.
 func (o *office) startOn(server int) {
 	o.machine.start(o.servers[server])
 	o.machine.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: ipam.Gateway(o.subnet).AsSlice()}) })
@@ -202,7 +203,7 @@ func testFollowsMachine(t *testing.T, o *office) {
 	checkEcho(t, conn, "before migration")
 	for at := range 3 {
 		from, to := at%2, 1-at%2
-		// The source server does this before the catalog records the migration.
+		// The source server releases the floating IP before the catalog records the migration.
 		s := o.servers[from]
 		s.mu.Lock()
 		s.networks = []layout.Network{slices.Clone(s.networks)[0]}
@@ -331,8 +332,8 @@ func (o *office) receivesAnnouncement(while func()) bool {
 }
 
 // TestFloatingIPPorts checks that a floating IP with a port list forwards only those ports, and
-// exposes none of the server's own. Clients on the machine's side of the address reach the ports
-// too.
+// exposes none of the server's own ports. The forwarded ports are also reachable from the servers
+// and from other machines in the same network.
 func TestFloatingIPPorts(t *testing.T) {
 	testForwardedPorts(t, newOffice(t, forwardedPorts...), "10.7.0.3")
 }

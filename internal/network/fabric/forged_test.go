@@ -13,7 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestForgedVXLANFrames sends VXLAN packets that have another server's source address.
+// TestForgedVXLANFrames checks that forged frames are dropped, even if their VXLAN packets have
+// another server's source address.
 func TestForgedVXLANFrames(t *testing.T) {
 	const at, peer = "192.0.2.1", "192.0.2.2"
 	s, attacker := newServer(t, at), networktest.NewHost(t)

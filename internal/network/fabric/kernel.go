@@ -21,9 +21,8 @@ import (
 
 // kernel manages Argon's network state in this host's kernel. It is not safe for concurrent use.
 type kernel struct {
-	handle *netlink.Handle
-	local  net.IP
-	// serverID is this server's ID.
+	handle   *netlink.Handle
+	local    net.IP
 	serverID string
 	// mark is the alias prefix of every device that this server has created.
 	mark string
@@ -57,7 +56,7 @@ func isOwn(l netlink.Link, mark string) bool {
 	return ownNames.MatchString(l.Attrs().Name) && slices.Contains(ownKinds, l.Type()) && strings.HasPrefix(l.Attrs().Alias, mark)
 }
 
-// leftovers reports whether an earlier daemon of this server left devices behind.
+// hasLeftoverDevices reports whether an earlier daemon of this server left devices behind.
 func leftovers(serverID string) bool {
 	list, err := retryDump(netlink.LinkList)
 	return err == nil && slices.ContainsFunc(list, func(l netlink.Link) bool { return isOwn(l, layout.Mark(serverID)) })
@@ -219,7 +218,7 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 		a, err := netlink.ParseAddr(text)
 		if err == nil {
 			if a.IP.To4() == nil {
-				a.Flags = unix.IFA_F_NODAD // every server has this address
+				a.Flags = unix.IFA_F_NODAD // Skip duplicate address detection, because every server has this address.
 			}
 			err = k.handle.AddrReplace(l, a)
 		}
@@ -283,9 +282,9 @@ func (k *kernel) attachTaps(links map[string]netlink.Link, bridge netlink.Link, 
 }
 
 // portMAC returns the MAC address for the host side of a machine's interface. A bridge without an
-// explicit address takes the lowest of its ports' addresses, as it does their MTU. A high value
-// keeps a host bridge from changing its address, and being briefly unreachable, whenever a machine
-// starts.
+// explicit MAC address adopts the lowest address among its ports, just as it adopts the lowest MTU.
+// portMAC therefore returns a high address. Otherwise a host bridge could change its address, and
+// be briefly unreachable, whenever a machine starts.
 func portMAC(m layout.Member) net.HardwareAddr {
 	mac, _ := net.ParseMAC(m.MAC) // the catalog holds only valid addresses
 	mac[0] = 0xfe
@@ -338,7 +337,7 @@ func (k *kernel) deleteEntries(l netlink.Link, stale []entry, wanted map[entry]s
 		return nil
 	}
 	index := l.Attrs().Index
-	reassigned := map[netip.Addr]bool{} // reassigned addresses, whose new entries a delete would remove
+	reassigned := map[netip.Addr]bool{} // Skip IP addresses that now belong to another MAC address: deleting the stale entry would remove the new one.
 	for e := range wanted {
 		reassigned[e.ip] = reassigned[e.ip] || e.kind == neighbourEntry
 	}

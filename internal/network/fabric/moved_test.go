@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// largeNetworkState returns a catalog with one network of the given number of machines, 20 per
-// server.
+// largeNetworkState returns a catalog state with a single network that has the given number of
+// machines, 20 per server.
 func largeNetworkState(machines int) *catalog.State {
 	st := catalog.NewState()
 	st.Networks.Put("shop", &argonv1.Network{Meta: &argonv1.Meta{Id: "shop", Name: "shop"}, Vni: 1, Spec: &argonv1.NetworkSpec{

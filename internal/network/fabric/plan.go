@@ -20,7 +20,7 @@ type entry struct {
 	kind   kind
 	device string
 	mac    string
-	// ip is the MAC address's IP address, or the tunnel endpoint of its server.
+	// ip is the IP address of a neighbourEntry, or the remote tunnel endpoint of a tunnelEntry.
 	ip netip.Addr
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestRoutedAddress checks that a floating IP that routers forward to a server need not be in any
-// of its subnets.
+// TestRoutedAddress checks that a floating IP that routers forward to a server does not have to be
+// in any of the server's subnets.
 func TestRoutedAddress(t *testing.T) {
 	o := newOffice(t)
 	o.startOn(0)

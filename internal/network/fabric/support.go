@@ -24,8 +24,8 @@ func CheckSupport(protect func([]layout.Network) error) error {
 }
 
 // inNewNetns runs f in a new network namespace. If the thread cannot return to its original
-// namespace, it stays locked and exits with the calling goroutine, which would also kill any
-// process started from it.
+// namespace, it stays locked and exits with the calling goroutine. That exit would also kill any
+// child process that was started from the thread.
 func inNewNetns(f func() error) error {
 	runtime.LockOSThread()
 	home, err := os.Open("/proc/thread-self/ns/net")
@@ -52,7 +52,8 @@ func tryNetwork(protect func([]layout.Network) error) error {
 	subnet := netip.MustParsePrefix("10.0.0.0/24")
 	trial := layout.Network{
 		ID: "n", Name: "trial", Number: 1, NAT: true, Subnets: []netip.Prefix{subnet},
-		// Include a rule, to detect a host that cannot enforce firewall rules before any exist.
+		// Include a rule, so that a host that cannot enforce firewall rules is detected before a
+		// user creates one.
 		Rules: []layout.Rule{{Taps: []string{layout.TapName("trial", "")}, Peers: []netip.Prefix{subnet}, Protocols: []byte{unix.IPPROTO_UDP}, Ports: []layout.Ports{{First: 1, Last: 2}}}},
 	}
 	if HasIPv6() {

@@ -38,8 +38,9 @@ func enableForwarding(n layout.Network) error {
 	return nil
 }
 
-// keepAcceptingRAs sets accept_ra to 2 on the devices that accept router advertisements. Enabling
-// forwarding would otherwise make them, and so the host, lose the default route.
+// keepAcceptingRAs sets accept_ra to 2 on the devices that accept router advertisements. Otherwise,
+// enabling forwarding would make those devices ignore advertisements, and the host would lose its
+// default route.
 func keepAcceptingRAs() error {
 	list, err := os.ReadDir(devices6)
 	if err != nil {

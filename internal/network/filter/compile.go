@@ -66,8 +66,9 @@ func compileRules(networks []layout.Network, out bool) (list []compiledRule) {
 // linkLocalPrefix contains the IPv6 link-local addresses.
 var linkLocalPrefix = netip.MustParsePrefix("fe80::/10")
 
-// canBypassByLinkLocal reports whether machines could evade rules by using link-local addresses.
-// Every machine in an IPv6 overlay network has some, and rules that name peers do not cover them.
+// canBypassByLinkLocal reports whether machines could evade firewall rules by using link-local
+// addresses. Every machine in an IPv6 overlay network has link-local addresses, and rules that list
+// specific peers do not cover them.
 func canBypassByLinkLocal(n layout.Network, out bool) bool {
 	return slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Addr().Is6() }) &&
 		slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Out == out && !r.Anyone })

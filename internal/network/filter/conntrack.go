@@ -12,19 +12,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The host and its workloads share one connection tracking table, and the kernel drops the host's
-// new connections when that table is full. So each workload address may fill only a part of it.
+// The host and its workloads share one conntrack table, and the kernel drops the host's new
+// connections when that table is full. Each workload address may therefore fill only a fraction of
+// the table.
 
 const (
-	// conntrackTable is never replaced, unlike the other tables, because its sets hold the counts.
+	// conntrackTable is the nftables table that enforces the limit. Unlike the other tables, it is
+	// never replaced, because its sets hold the connection counts.
 	conntrackTable = "argon_connections"
 	conntrackMax   = "/proc/sys/net/netfilter/nf_conntrack_max"
-	// conntrackShare is the inverse of the part that one address may fill.
+	// conntrackShare sets the limit: one address may fill 1/conntrackShare of the conntrack table.
 	conntrackShare = 4
-	// conntrackBuckets splits an address's count by flow hash, because the kernel walks all of a
-	// count's connections when it adds one.
+	// conntrackBuckets is the number of counters per address. Connections are spread over the
+	// counters by flow hash, because the kernel walks a counter's whole connection list each time
+	// it adds a connection.
 	conntrackBuckets = 128
-	// conntrackSetSize fits all buckets of 8,192 addresses.
+	// conntrackSetSize is large enough for all buckets of 8,192 addresses.
 	conntrackSetSize = 8192 * conntrackBuckets
 )
 
@@ -41,8 +44,9 @@ func limitConntrack() error {
 	return limitConnections(uint32(entries) / conntrackShare)
 }
 
-// limitConnections drops a new connection from an address that has about limit tracked connections.
-// It does nothing on a kernel without the nft_connlimit or nft_hash module.
+// limitConnections installs rules that drop new connections from an address that already has
+// approximately limit tracked connections. It does nothing on a kernel without the nft_connlimit or
+// nft_hash module.
 func limitConnections(limit uint32) error {
 	c, err := nftables.New()
 	if err != nil {
@@ -85,7 +89,8 @@ func limitConnections(limit uint32) error {
 	return nil
 }
 
-// removeConntrackLimit deletes the table. It adds it first, because deleting a missing table fails.
+// removeConntrackLimit deletes conntrackTable. Deleting a missing table fails, so the table is
+// added first.
 func removeConntrackLimit(c *nftables.Conn) {
 	c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: conntrackTable}))
 }

@@ -46,7 +46,8 @@ func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 	return nil
 }
 
-// vni is the network identifier in the VXLAN header (RFC 7348), counted from the UDP header.
+// vni locates the network identifier in the VXLAN header (RFC 7348). The offset is relative to the
+// UDP header.
 var vni = packetField{transportHeader, 8 + 4, 3}
 
 // fromPeerOf matches the VXLAN packets of an encrypted network that come from a server with a

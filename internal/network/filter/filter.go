@@ -44,7 +44,7 @@ func Apply(networks []layout.Network) error {
 		return fmt.Errorf("filter: %w", err)
 	}
 	if len(networks) == 0 && !hasTables(c) {
-		return nil // this host may not support nftables
+		return nil // There is nothing to remove, and this host may not even support nftables.
 	}
 	table := map[nftables.TableFamily]*nftables.Table{}
 	for _, f := range families {
@@ -59,7 +59,7 @@ func Apply(networks []layout.Network) error {
 	if len(networks) > 0 {
 		err := errors.Join(
 			antiSpoof(c, table[nftables.TableFamilyBridge], networks),
-			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // identical in all networks
+			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // Underlay is the same in every network.
 			restrictTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
 			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
 			forwardingRules(c, table[nftables.TableFamilyIPv4], networks))
@@ -68,7 +68,7 @@ func Apply(networks []layout.Network) error {
 		}
 		dropForgedFrames(c, table[nftables.TableFamilyBridge])
 		protectHost(c, table[nftables.TableFamilyIPv4], networks)
-		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // this host may have IPv6 disabled
+		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // Add IPv6 rules only when needed, because this host may have IPv6 disabled.
 			protectHost(c, table[nftables.TableFamilyIPv6], networks)
 			if err := forwardingRules(c, table[nftables.TableFamilyIPv6], networks); err != nil {
 				return fmt.Errorf("filter: %w", err)
@@ -125,8 +125,9 @@ func resetTable(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nft
 	return c.AddTable(t)
 }
 
-// The sender fields of a RARP packet (RFC 903), counted from the Ethernet header. nft 1.0.6 aborts
-// when it lists a rule that loads from the network header of a protocol it does not know.
+// These are the sender fields of a RARP packet (RFC 903). Their offsets are relative to the
+// Ethernet header instead of the network header, because nft 1.0.6 aborts when it lists a rule that
+// loads from the network header of an unknown protocol.
 var (
 	rarpSenderMAC = packetField{linkHeader, 14 + 8, 6}
 	rarpSenderIP  = packetField{linkHeader, 14 + 14, 4}
@@ -298,8 +299,9 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 	host.add(drop)
 }
 
-// forwardingRules forwards outbound traffic from the networks that allow it. Inbound traffic is
-// forwarded only for replies, floating IPs, and what the firewall allows.
+// forwardingRules adds the rules that forward outbound traffic from the networks that allow it.
+// Inbound traffic is forwarded only if it is a reply, is addressed to a floating IP, or is allowed
+// by a firewall rule.
 func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	forward := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "ways", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,

@@ -19,15 +19,15 @@ import (
 // by its flags whether it opens a connection. UDP flows are tracked in a set; after a migration, a
 // machine receives replies again as soon as it has sent a packet.
 
-// firewallTable is separate from the other tables. It is kept when its rules are replaced, because
-// it holds the UDP flows.
+// firewallTable is the nftables table for firewall rules. Unlike the other tables, it is flushed
+// instead of recreated when the rules change, because it holds the sets of tracked UDP flows.
 const firewallTable = "argon_firewall"
 
 const (
 	// udpFlowTimeout is how long replies are accepted after a UDP flow's last packet.
 	udpFlowTimeout = 3 * time.Minute
-	// maxUDPFlows limits the flows tracked on this server. Replies in further flows are treated as
-	// unsolicited.
+	// maxUDPFlows is the maximum number of UDP flows tracked on this server. Beyond this limit,
+	// replies in new flows are treated as unsolicited.
 	maxUDPFlows = 1 << 18
 )
 
@@ -70,7 +70,7 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 	if len(taps) == 0 {
 		c.DelTable(t)
 		if len(networks) > 0 {
-			c.AddTable(t) // Installed checks for it
+			c.AddTable(t) // Keep an empty table, because Installed checks that it exists.
 		}
 		return nil
 	}
@@ -184,7 +184,8 @@ func fragment6() exprs {
 	}
 }
 
-// deviceIn matches if the machine's device is in taps or, if none is true, is not.
+// deviceIn matches if the machine's device is in the set taps. If none is true, the match is
+// inverted.
 func (d direction) deviceIn(taps *nftables.Set, none bool) exprs {
 	return exprs{
 		&expr.Meta{Key: d.device, Register: 1},

@@ -12,11 +12,11 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file manages the nftables tables for floating IPs, and fences them when the server's lease
-// expires. The NAT rules are in nat.go.
+// This file manages the nftables tables for floating IPs, and blocks the floating IPs' traffic when
+// the server's lease expires. The NAT rules are in nat.go.
 
-// floatingIPTable is the name of three tables. The IPv4 and IPv6 tables translate addresses, and
-// the bridge table fences them.
+// floatingIPTable is the name of three nftables tables. The IPv4 and IPv6 tables perform NAT for
+// floating IPs, and the bridge table drops floating IP traffic once the server's lease has expired.
 const floatingIPTable = "argon_addresses"
 
 var floatingIPFamilies = []nftables.TableFamily{nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}
@@ -28,7 +28,7 @@ type FloatingIPs struct {
 	now func() time.Duration
 
 	mu sync.Mutex
-	// until is the lease's expiry time on the now clock.
+	// until is the lease's expiry time, on the clock that the now function reads.
 	until time.Duration
 	// exists is true if the tables exist. It is valid only once checked is true, because an earlier
 	// daemon may have created them.
@@ -44,7 +44,7 @@ func (a *FloatingIPs) Apply(networks []layout.Network) error {
 	defer a.mu.Unlock()
 	list := layout.FloatingIPs(networks)
 	if len(list) == 0 && !a.hasTables() {
-		return nil // this host may not support nftables
+		return nil // There is nothing to remove, and this host may not even support nftables.
 	}
 	c, err := nftables.New()
 	if err != nil {
@@ -109,8 +109,8 @@ func (a *FloatingIPs) Extend(until time.Duration) error {
 	return a.setExpiry(until, func(old time.Duration) bool { return until > old })
 }
 
-// Limit moves the lease's expiry back to until if it is later, for when a shorter lease follows a
-// long one. An expiry set by an earlier daemon is assumed to be later.
+// Limit moves the lease's expiry back to until if the current expiry is later. It is used when a
+// shorter lease follows a long one. An expiry set by an earlier daemon is assumed to be later.
 func (a *FloatingIPs) Limit(until time.Duration) error {
 	return a.setExpiry(until, func(old time.Duration) bool { return old == 0 || until < old })
 }
@@ -167,8 +167,9 @@ func (a *FloatingIPs) leaseElements() []nftables.SetElement {
 	return nil
 }
 
-// addFenceRules drops traffic to the floating IPs, and any packet that claims them, once the lease
-// has expired and another server may answer. The bridge family sees both ARP and IP.
+// addFenceRules adds rules that take effect when the lease expires, at which point another server
+// may answer for the floating IPs. The rules drop traffic to the floating IPs, and any outgoing
+// packet that claims one of them. They use the bridge family, which sees both ARP and IP.
 func (a *FloatingIPs) addFenceRules(c *nftables.Conn, t *nftables.Table, list []layout.FloatingIP) error {
 	lease := leaseSet(t)
 	ours4, err4 := setOf(c, t, ipv4, "addresses", list, externalIP)

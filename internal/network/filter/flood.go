@@ -26,9 +26,10 @@ const (
 	dhcpPerSecond, dhcpBurst = 20, 50
 )
 
-// floods returns rules that drop a workload's packets above the limits for ARP and neighbour
-// discovery (RFC 4861), for DHCP and router solicitations, and for DNS at the gateway. DHCP is not
-// limited where unmanaged holds: a workload on such a bridged network may be its DHCP server or relay.
+// floodRules returns rules that rate-limit a workload's ARP and neighbour discovery (RFC 4861), its
+// DHCP requests and router solicitations, and its DNS queries to the gateway. The unmanaged
+// condition matches NICs on bridged networks with unmanaged addresses. DHCP is not limited there,
+// because the workload may be that network's DHCP server or relay.
 func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged exprs) ([]exprs, error) {
 	tooManyARP, errARP := overRate(c, t, "asked", arpPerSecond, arpBurst)
 	tooManyDHCP, errDHCP := overRate(c, t, "dhcp_rate", dhcpPerSecond, dhcpBurst)

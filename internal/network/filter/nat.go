@@ -16,19 +16,20 @@ import (
 
 // This file translates floating IPs to machine addresses.
 //
-// The translation is stateless: each inbound packet's destination is rewritten to the machine's
-// address, and each reply's source to the floating IP. Connections therefore survive when the
-// machine and its floating IP move to another server.
+// Traffic that arrives on the bridge to the floating IP's network is translated statelessly: each
+// inbound packet's destination is rewritten to the machine's address, and each reply's source to
+// the floating IP. Connections therefore survive when the machine and its floating IP move to
+// another server.
 //
-// That applies to traffic through the bridge to the floating IP's network. Machines in Argon's
-// networks and the server itself can reach the address too. They use the kernel's stateful NAT,
-// which returns replies along the path that the requests took.
+// Machines in Argon's networks and the server itself can also reach a floating IP. Their traffic
+// uses the kernel's stateful NAT instead, which returns replies along the path that the requests
+// took.
 
 // addNATChains adds the floating IP chains for one IP version.
 func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []layout.Network) error {
 	list := v.floatingIPs(layout.FloatingIPs(networks))
 	if len(list) == 0 {
-		return nil // this host may have IPv6 disabled
+		return nil // Add no chains, because this host may have IPv6 disabled.
 	}
 	m, err := newNATMaps(c, t, v, list)
 	if err != nil {
@@ -72,7 +73,8 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 			}
 		}
 	}
-	// The server has the addresses, but must expose none of its own services on them.
+	// The floating IPs are local addresses of the server, but the server's own services must not be
+	// reachable on them.
 	chain("host", filter, nftables.ChainHookInput, nftables.ChainPriorityFilter).add(
 		join(established(), accept),
 		join(protocol(icmp), accept),
@@ -82,10 +84,12 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	return nil
 }
 
-// dropStaleAdvertisements drops a neighbour advertisement for a floating IP that no tap device has
-// any more. The kernel answers for an IPv6 floating IP because of its proxy entry, not because of
-// the addresses on its other devices. A FIB lookup works only on a packet's destination, so the
-// rule temporarily writes the target address there.
+// dropStaleAdvertisements returns a rule that drops a neighbour advertisement for a floating IP
+// that is no longer on any tap device. The rule is needed because the kernel answers for an IPv6
+// floating IP as long as its proxy NDP entry exists, whether or not a device has the address.
+//
+// The rule uses a FIB lookup to check whether the address is local. A FIB lookup works only on a
+// packet's destination, so the rule temporarily writes the target address into that field.
 func dropStaleAdvertisements(ours *nftables.Set) exprs {
 	const receiver, address, kind = unix.NFT_REG32_00, unix.NFT_REG32_04, unix.NFT_REG32_08
 	have := func(from uint32) *expr.Payload {
@@ -135,7 +139,8 @@ func (v ipVersion) floatingIPs(list []layout.FloatingIP) (own []layout.FloatingI
 	return own
 }
 
-// setOf adds a set with the address that end selects from each floating IP.
+// setOf adds an nftables set with one address for each floating IP in list. The function end
+// selects the address: either the floating IP or its machine's address.
 func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list []layout.FloatingIP, end func(layout.FloatingIP) netip.Addr) (*nftables.Set, error) {
 	set := &nftables.Set{Table: t, Name: name, KeyType: v.address}
 	var all []nftables.SetElement
@@ -145,12 +150,14 @@ func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list [
 	return set, c.AddSet(set, all)
 }
 
-// natMaps translate floating IPs to machine addresses, and machine addresses back to floating IPs
-// by outgoing bridge. Each direction has one map for all ports and one for listed ports. ours is
-// the set of all floating IPs.
+// natMaps holds the nftables maps for floating IP NAT. in and inPort map a floating IP to its
+// machine's address. out and outPort map an outgoing bridge and a machine address back to the
+// floating IP. The maps whose names end in Port are for floating IPs that forward only listed
+// ports. ours is the set of all floating IPs.
 //
-// arriving and arrivingPort are in and inPort with the bridge in the key. Feeding the result of one
-// lookup into another would do the same, but nft 1.0.6 aborts when it lists such a rule.
+// arriving and arrivingPort are like in and inPort, but their keys also include the bridge. Feeding
+// the result of one lookup into another would have the same effect, but nft 1.0.6 aborts when it
+// lists such a rule.
 type natMaps struct{ in, inPort, arriving, arrivingPort, out, outPort, ours *nftables.Set }
 
 func newNATMaps(c *nftables.Conn, t *nftables.Table, v ipVersion, list []layout.FloatingIP) (natMaps, error) {
@@ -202,8 +209,9 @@ func portKey(p layout.FloatingIPPort) []byte {
 	return key
 }
 
-// The registers in which lookup keys are assembled, in key order: the protocol and port follow the
-// address. The result of a map lookup goes to resultRegister.
+// These are the registers in which lookup keys are assembled. The device comes first and the
+// address second, followed by the protocol and the port. The result of a map lookup goes to the
+// register that ipVersion.result returns.
 const (
 	keyDevice  = unix.NFT_REG32_00
 	keyAddress = keyDevice + 4
@@ -215,8 +223,9 @@ func (v ipVersion) result() uint32      { return v.keyProtocol() + 2 }
 var (
 	loadInputDevice  = exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: keyDevice}}
 	loadOutputDevice = exprs{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: keyDevice}}
-	// loadRouteDevice looks up the output device before routing, because a packet cannot be
-	// untracked once it is tracked.
+	// loadRouteDevice loads the output device with a FIB lookup, ahead of the routing decision. The
+	// device is needed that early because a packet cannot be exempted from connection tracking once
+	// it is tracked.
 	loadRouteDevice = exprs{&expr.Fib{Register: keyDevice, ResultOIFNAME: true, FlagDADDR: true}}
 )
 
@@ -242,9 +251,9 @@ func mapLookup(in *nftables.Set, key, answer uint32) exprs {
 func (v ipVersion) write(from, at uint32) exprs {
 	sum := uint32(10)
 	if v == ipv6 {
-		// The IPv6 header has no checksum, but the library updates the transport checksum only
-		// together with one. The kernel writes the header checksum first, so point it at the
-		// address, which then overwrites it.
+		// The IPv6 header has no checksum, but the nftables library updates the transport checksum
+		// only together with a header checksum. Point the header checksum at the address field: the
+		// kernel writes the checksum first, and the new address then overwrites it.
 		sum = at
 	}
 	return exprs{&expr.Payload{

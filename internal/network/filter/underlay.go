@@ -40,9 +40,10 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 	return nil
 }
 
-// dropForgedFrames drops decapsulated frames that no server sends. Servers tunnel only unicast
-// frames addressed to a workload, so broadcast, multicast and frames for the gateway are forged.
-// An attacker therefore has to know a workload's MAC address.
+// dropForgedFrames adds rules that drop frames from a VXLAN device that no server would have sent.
+// Servers tunnel only unicast frames addressed to a workload, so any broadcast frame, multicast
+// frame or frame for the gateway is forged. An attacker therefore has to know a workload's MAC
+// address.
 func dropForgedFrames(c *nftables.Conn, t *nftables.Table) {
 	groupBit := []byte{1, 0, 0, 0, 0, 0}
 	multicast := join(masked(linkHeader, 0, groupBit), exprs{equals(groupBit)})
@@ -50,7 +51,8 @@ func dropForgedFrames(c *nftables.Conn, t *nftables.Table) {
 	bridgeChain(c, t, "from_vxlan_to_host", nftables.ChainHookInput).add(join(from(vxlans), drop))
 }
 
-// wrongDestination returns rules for an inet table that drop packets to any address but local.
+// wrongDestination returns rules for an inet table that drop packets whose destination is not the
+// address local.
 func wrongDestination(local netip.Addr) []exprs {
 	if !local.IsValid() {
 		return nil
@@ -86,7 +88,8 @@ func addressSets(c *nftables.Conn, t *nftables.Table, servers []netip.Addr) (of4
 	return of4, of6, errors.Join(addSet(c, of4, in4), addSet(c, of6, in6))
 }
 
-// addSet adds a named set. The elements go in chunks because a netlink attribute holds 64 KiB.
+// addSet adds a named set. It adds the elements in chunks, because a netlink attribute holds at
+// most 64 KiB.
 func addSet(c *nftables.Conn, set *nftables.Set, elements []nftables.SetElement) error {
 	err := c.AddSet(set, nil)
 	for chunk := range slices.Chunk(elements, 1000) {

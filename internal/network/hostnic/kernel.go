@@ -139,8 +139,9 @@ func (k kernel) do(s Step) error {
 	return nil
 }
 
-// permanentAddr returns a copy of an address for another device, without a lifetime. Whatever
-// leased the address does not know about that device, and would not renew it.
+// permanentAddr returns a copy of an address, without its lifetime, for use on another device. The
+// client that leased the address does not know about that device, so it would not renew the address
+// there.
 func permanentAddr(a netlink.Addr) *netlink.Addr {
 	b := &netlink.Addr{IPNet: a.IPNet, Peer: a.Peer, Broadcast: a.Broadcast, Scope: a.Scope}
 	if a.IP.To4() == nil {

@@ -35,7 +35,7 @@ type Config struct {
 	Routes    []netlink.Route
 }
 
-// Step is one change.
+// Step is a single change to the configuration of a NIC or its bridge.
 type Step struct {
 	Verb Verb
 	// At is the device on which an address is added or removed, or to which a route is moved.

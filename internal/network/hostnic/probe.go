@@ -12,8 +12,8 @@ import (
 // responded before it.
 
 const (
-	// maxProbes is the number of peers probed after a change, and maxCandidates the number tried to
-	// find them.
+	// maxProbes is the maximum number of peers that are probed after a change. maxCandidates is the
+	// maximum number of servers that are tried beforehand to find responsive peers.
 	maxProbes, maxCandidates = 3, 10
 	// probeTimeout bounds a single probe.
 	probeTimeout = 300 * time.Millisecond

@@ -37,8 +37,8 @@ func NICBridges(st *catalog.State) map[string]string {
 	return all
 }
 
-// Managed reports whether Argon assigns and enforces the addresses of a network's machines. On a
-// bridged network, it may leave that to the LAN.
+// Managed reports whether Argon assigns and enforces the addresses of a network's machines. A
+// bridged network can leave address assignment to the LAN instead.
 func (n Network) Managed() bool { return n.LAN == "" || len(n.Subnets) > 0 }
 
 // Gateways returns the devices on which this host acts as the network's gateway.

@@ -25,8 +25,8 @@ func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 	return (near(was) || near(is)) && !proto.Equal(networkFields(was), networkFields(is))
 }
 
-// ChangedByServer is like ChangedBy for a server's record, whose addresses, ports and key other
-// servers use.
+// ChangedByServer is like ChangedBy, but for a change to a server's record. Only the server's
+// addresses, ports and public key matter, because other servers use them.
 func ChangedByServer(was, is *argonv1.Server) bool {
 	return was.GetAddress() != is.GetAddress() || was.GetDataAddress() != is.GetDataAddress() ||
 		configuredPorts(was) != configuredPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
@@ -50,9 +50,10 @@ func networkFields(m *argonv1.Machine) *argonv1.Machine {
 	}
 }
 
-// Update returns what Of would return after the given machines and any floating IPs have changed,
-// starting from its earlier result list. The cost is proportional to the changes, because every
-// server in a network processes each migration in it.
+// Update incrementally recomputes the result of Of. list is the previous result, and since then
+// only the machines in changes, and possibly floating IPs, have changed. The cost is proportional
+// to the number of changes, which matters because every server in a network processes each
+// migration in that network.
 func Update(list []Network, st *catalog.State, serverID string, changes []Change) []Network {
 	var next []Network
 	for _, n := range joined(st, serverID) {

@@ -69,8 +69,9 @@ func WireGuard(serverID string) string {
 func Mark(serverID string) string { return "argon server " + serverID + ", " }
 
 // tunnelEndpoint returns the tunnel endpoint at which one server reaches another in a network, or
-// the zero address if there is none. A server of the other address family has none: the kernel
-// would refuse its FDB entries, and that would stop the network for all workloads.
+// the zero address if there is none. There is no endpoint if the two servers use different address
+// families: the kernel would reject FDB entries for such an endpoint, and that failure would stop
+// the network for all workloads.
 func tunnelEndpoint(st *catalog.State, networkID, fromID, toID string) netip.Addr {
 	s := st.Servers.Get(toID)
 	if s != nil && st.Networks.Get(networkID).GetSpec().GetOverlay().GetEncrypted() {

@@ -9,13 +9,14 @@ import (
 )
 
 // FloatingIP is an address in an external network that is forwarded to a machine on this server.
-// The server answers for it, or will once the machine has migrated here.
+// The server claims the address in that network, or will do so once the machine has migrated here.
 type FloatingIP struct {
 	Name string
 	IP   netip.Addr
 	// Bridge is the host bridge that connects to the address's network.
 	Bridge string
-	// Machine is the machine's ID, To is its own address, and Tap is its device on this server.
+	// Machine is the machine's ID, To is the machine's own address, and Tap is the machine's tap
+	// device on this server.
 	Machine string
 	To      netip.Addr
 	Tap     string
@@ -23,9 +24,9 @@ type FloatingIP struct {
 	Router Router
 	// Ports lists the forwarded ports. Empty means all ports.
 	Ports []FloatingIPPort
-	// Incoming is true while the machine is migrating here and another server still answers. The
-	// translation is needed already, because the machine's packets must have the floating IP as
-	// their source from the moment it resumes, or its connections break.
+	// Incoming is true while the machine is migrating here and the source server still claims the
+	// address. NAT must already be set up here, because the machine's packets need the floating IP
+	// as their source from the moment the machine resumes. Otherwise its connections break.
 	Incoming bool
 	// OutgoingMigration is the ID of the migration that is moving the machine off this server, or
 	// empty.
@@ -72,7 +73,8 @@ func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 	}
 }
 
-// ActiveFloatingIPs returns the floating IPs of all networks that this server answers for.
+// ActiveFloatingIPs returns the floating IPs that this server currently claims, across all
+// networks. It omits those of machines that are still migrating here.
 func ActiveFloatingIPs(networks []Network) []FloatingIP {
 	return slices.DeleteFunc(FloatingIPs(networks), func(a FloatingIP) bool { return a.Incoming })
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A server answers for the floating IPs of its own machines, but not for one that is still
-// migrating to it, nor for one that cannot be reached.
+// A server claims the floating IPs of its own machines, except for machines that are still
+// migrating to it or that are in an isolated network.
 func TestFloatingIPs(t *testing.T) {
 	st := catalog.NewState()
 	network := func(id string, number uint32, spec *argonv1.NetworkSpec) {

@@ -26,12 +26,12 @@ const Prefix = "argon"
 // Port is the UDP port of the VXLAN tunnels between servers.
 const Port = 7444
 
-// MTU is the MTU of the networks. With tunnel overhead, even over IPv6, packets fit links of 1500
-// bytes and those of most clouds.
+// MTU is the MTU of machine networks. It leaves enough headroom for tunnel overhead, even over
+// IPv6, on 1500-byte links and on the links of most cloud providers.
 const MTU = 1400
 
-// Burst returns the burst size in bytes for a rate in bytes per second. It covers a short period at
-// that rate, and at least one packet before segmentation offload.
+// Burst returns the rate limiter's burst size in bytes for a rate in bytes per second. The burst
+// covers 20 ms at that rate, and is at least large enough for one unsegmented (GSO) packet.
 func Burst(rate uint64) uint32 { return uint32(min(max(rate/50, 128<<10), math.MaxUint32)) }
 
 // Network is a network in which a server has machines, or is about to.
@@ -39,7 +39,7 @@ type Network struct {
 	ID, Name string
 	Number   uint32
 	// LAN is the host bridge of a bridged network (see bridged.go). With a VLAN, it may also be a
-	// NIC. It is empty for an overlay, which the remaining fields mostly concern.
+	// NIC. It is empty for an overlay network. Most of the remaining fields apply only to overlays.
 	LAN  string
 	VLAN uint32
 	// Subnets holds the network's address ranges.
@@ -54,8 +54,9 @@ type Network struct {
 	Encrypted bool
 	Peers     []Peer
 	// Members holds the network's interfaces on all servers: first those with a local device, then
-	// the others, each sorted by MAC address. Updates holds newer entries that override Members,
-	// and an entry without a machine marks a deletion. Use All or LocalMembers.
+	// the others, each group sorted by MAC address. Updates holds newer entries that override
+	// Members. An update with an empty Machine marks a deletion. Read both through All or
+	// LocalMembers.
 	Members, Updates []Member
 	// Rules holds the firewall rules in evaluation order.
 	Rules []Rule
@@ -76,7 +77,8 @@ type Member struct {
 	MAC       string
 	Addresses []netip.Addr
 	// Tap is the interface's device on this server, or empty. Local is true if the machine is
-	// assigned to this server. An incoming migration has a Tap before it is Local.
+	// assigned to this server. A machine that is migrating here has a Tap while Local is still
+	// false.
 	Tap   string
 	Local bool
 	// Rate is the machine's bandwidth limit in bytes per second in each direction, or 0 for none.
@@ -122,7 +124,8 @@ func IsTap(name string) bool { return strings.HasPrefix(name, tapPrefix) }
 
 const tapPrefix = Prefix + "t"
 
-// VethPeerName returns the name of a veth pair's container end, until the container takes it.
+// VethPeerName returns the temporary name that the container's end of a veth pair has until it is
+// moved into the container.
 func VethPeerName(instanceID, mac string) string {
 	return Prefix + "e" + strings.TrimPrefix(TapName(instanceID, mac), tapPrefix)
 }
@@ -160,7 +163,8 @@ func joined(st *catalog.State, serverID string) (list []*argonv1.Network) {
 	return list
 }
 
-// complete fills in the fields that do not depend on one network alone.
+// complete fills in the fields that depend on more than one network: floating IPs, server addresses
+// and the underlay.
 func complete(st *catalog.State, serverID string, list []Network) []Network {
 	if len(list) == 0 {
 		return nil

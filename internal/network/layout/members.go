@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// This file tracks a network's members. Changes are stored as an overlay on the earlier list, so
-// their cost does not depend on the network's size.
+// This file tracks a network's members. Changes are kept in a separate list of updates on top of
+// the member list, so their cost does not depend on the network's size.
 
-// maxUpdates is the number of overlay entries above which the member list is rebuilt.
+// maxUpdates is the number of entries in Network.Updates above which the member list is rebuilt.
 const maxUpdates = 2000
 
 // All iterates over the network's current interfaces.
@@ -54,8 +54,8 @@ func (n Network) firstRemote() int {
 
 func byMAC(m Member, mac string) int { return strings.Compare(m.MAC, mac) }
 
-// findUpdate returns the index at which Updates has an interface or would have it, and whether it
-// does.
+// findUpdate searches Updates for a MAC address. It returns the entry's index, or the index at
+// which to insert it, and reports whether the entry exists.
 func (n Network) findUpdate(mac string) (int, bool) {
 	if len(n.Updates) == 0 {
 		return 0, false
@@ -78,8 +78,8 @@ func (n Network) member(mac string) Member {
 	return Member{MAC: mac}
 }
 
-// addUpdates records new entries for interfaces, without modifying the value that n was copied
-// from.
+// addUpdates records new entries for interfaces. It clones Updates first, so other copies of the
+// Network are not affected.
 func (n *Network) addUpdates(updates map[string]Member) {
 	n.Updates = slices.Clone(n.Updates)
 	for mac, m := range updates {

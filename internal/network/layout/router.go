@@ -15,7 +15,8 @@ type Router struct {
 	AS, LocalAS uint32
 	// Password authenticates the session. It may be empty.
 	Password string
-	// Hops is the maximum distance to the router. Zero means that it is directly connected.
+	// Hops is the maximum number of IP hops to the router. Zero means that the router is directly
+	// connected.
 	Hops uint8
 }
 

@@ -136,8 +136,8 @@ func NewClosed(server func() string, events *catalog.EventQueue) *Closed {
 // Changed returns a channel that is signalled when the list changes.
 func (c *Closed) Changed() <-chan struct{} { return c.changed }
 
-// Busy records that a published port cannot be opened on this server or, if err is nil, that the
-// problem has cleared, and emits an event. It implements network.Options.Busy.
+// Busy records that a published port cannot be opened on this server. A nil err records that the
+// port is available again. In both cases Busy emits an event. It implements network.Options.Busy.
 func (c *Closed) Busy(p network.Publication, err error) {
 	c.update(p, err)
 	server := c.server()

@@ -18,13 +18,15 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file runs WireGuard in a userspace process on kernels without it. The process belongs to the
-// server, not to the daemon that started it: it exits with the daemon's parent, the supervisor, or
-// when its device is removed. It does not run as a guest, because guests may not send to other
-// servers' tunnels and are fenced with the lease.
+// This file runs WireGuard in a userspace process on kernels that lack it. The process outlives the
+// daemon that started it. It exits when the supervisor (the daemon's parent) exits, or when its
+// device is removed.
+//
+// The process is not run as a guest, because guests may not send to other servers' tunnels and are
+// stopped when the server loses its lease.
 
-// backgroundEnv is the environment variable that distinguishes the background process from its
-// launcher, whose exit signals that the device exists.
+// backgroundEnv is the environment variable that is set for the background process but not for its
+// launcher. The launcher exits once the device exists.
 const backgroundEnv = "ARGON_TUNNEL_STAYS"
 
 // Inherited file descriptors. The launcher gets only parentFD.
@@ -50,8 +52,8 @@ func startProcess(process []string, name string) error {
 	return nil
 }
 
-// Serve is the main function of that process. It creates the device, starts the background process
-// and returns.
+// Serve is the main function of the userspace WireGuard process. In the launcher, it creates the
+// device, starts the background process and returns. In the background process, it runs WireGuard.
 func Serve(ctx context.Context, name string) error {
 	if os.Getenv(backgroundEnv) != "" {
 		return runBackground(ctx, name)

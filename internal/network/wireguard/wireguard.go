@@ -68,7 +68,7 @@ type Device struct {
 	wanted atomic.Bool
 }
 
-// New returns a Device, which is created when the first network needs it.
+// New returns a Device. The network interface is not created until an encrypted network needs it.
 func New(o Options) *Device { return &Device{opts: o, name: layout.WireGuard(o.ServerID)} }
 
 // Reconcile creates the device if any network is encrypted, and sets its peers to exactly the

@@ -32,8 +32,9 @@ type Disk struct {
 	// peerLatency returns the service time of the fastest other disk on this server, or 0 if there
 	// is none.
 	peerLatency func() time.Duration
-	// mark is a file that records that path is a mount point, so that the underlying directory is
-	// not mistaken for the disk. parent is the directory that contains it.
+	// mark is the path of a marker file whose presence records that the disk's path is a mount
+	// point. It keeps the empty directory beneath an unmounted disk from being mistaken for the
+	// disk. parent is the directory that contains both the disk's path and the marker.
 	parent, mark string
 	// stat is the path of the device's I/O statistics, or empty if there are none.
 	stat string
@@ -128,7 +129,8 @@ func (d *Disk) SetHooks(suspend, resume func(), owes func() bool) {
 // Path returns the disk's directory.
 func (d *Disk) Path() string { return d.path }
 
-// find returns the path's device number and whether it differs from the parent's.
+// find returns the device number of the disk's path. own reports whether it differs from the parent
+// directory's, that is, whether the path is a mount point.
 func (d *Disk) find() (device uint64, own bool, err error) {
 	var at, above unix.Stat_t
 	if err := errors.Join(unix.Stat(d.path, &at), unix.Stat(d.parent, &above)); err != nil {
@@ -244,7 +246,7 @@ func (d *Disk) probe() error {
 			return nil
 		}
 	}
-	// The scan for replicas deletes directories with such names.
+	// Use a name that the scan for replicas deletes, so that the directory is cleaned up.
 	dir := filepath.Join(d.path, ".try")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return probeError("written", err)

@@ -71,7 +71,8 @@ func (d *Disks) claim(disk *Disk) {
 	}
 }
 
-// owns reports whether a label names no other server.
+// owns reports whether a disk with the given label may belong to this server: the label names
+// either this server or no server.
 func (d *Disks) owns(label *argonv1.DiskLabel) bool {
 	return label.GetServerId() == "" || Owner{label.GetClusterId(), label.GetServerId()} == d.owner
 }

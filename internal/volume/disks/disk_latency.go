@@ -4,9 +4,10 @@ import "time"
 
 // This file contains pure functions that assess a disk against its own history.
 
-// A disk becomes slow when, for slowFor, its service time exceeds minSlowLatency and is more than
-// slowFactor times both its usual value and that of the fastest other disk. It is healthy again
-// after recoverAfter without that.
+// A disk is considered slow once its service time has been too high for the duration slowFor. A
+// service time is too high if it exceeds minSlowLatency, slowFactor times the disk's usual service
+// time, and slowFactor times that of the fastest other disk. The disk is considered healthy again
+// once its service time has been normal for recoverAfter.
 const (
 	minSlowLatency        = 200 * time.Millisecond
 	slowFactor            = 10
@@ -24,7 +25,8 @@ type latencyTracker struct {
 	recent, usual time.Duration
 	busy          float64
 	slow          bool
-	// contradictedFor is how long the measurements have disagreed with slow.
+	// contradictedFor is how long the measurements have contradicted the current value of the slow
+	// field.
 	contradictedFor time.Duration
 }
 

@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// These tests end at a disk's reported state. The agent's TestBadDisk covers what follows.
+// These tests check only the state that a disk reports. TestBadDisk in package agent covers how the
+// cluster reacts to that state.
 
 // simulatedDisk returns a disk without a real device.
 func simulatedDisk(t *testing.T, name string) *Disk {

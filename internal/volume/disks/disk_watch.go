@@ -6,9 +6,10 @@ import (
 	"time"
 )
 
-// A disk is hung if it has completed no outstanding request for stallTime, and a probe started at
-// that point takes longer than probeTimeout while there is still no progress. A very busy disk
-// always makes some progress. Without kernel statistics, a disk is hung if a probe takes longer
+// A disk is considered hung if two conditions hold. First, it has completed none of its outstanding
+// requests for stallTime, which triggers a probe. Second, that probe takes longer than probeTimeout
+// while the disk still makes no progress. A disk that is merely very busy always makes some
+// progress. If kernel statistics are unavailable, a disk is considered hung if a probe takes longer
 // than probeTimeoutNoStats.
 const (
 	stallTime           = time.Second
@@ -16,7 +17,7 @@ const (
 	probeTimeoutNoStats = 30 * time.Second
 )
 
-// diskSample is an external observation of a disk.
+// diskSample is one observation of a disk's activity, taken without issuing any I/O.
 type diskSample struct {
 	counters
 	// hasWaiters is true if a request is waiting for the disk and was already waiting at the
@@ -65,10 +66,10 @@ type diskWatch struct {
 	// (queue/iostats), the counters never change.
 	writes bool
 
-	// stalled is how long the device has had requests in flight without completing any. A device
-	// with nothing in flight may be hung too, if the file system above it rejects or holds back
-	// writes. waited is therefore how long a request has been waiting while the device has written
-	// nothing.
+	// stalled is how long the device has had requests in flight without completing any. waited is
+	// how long a request has been waiting while the device has completed no write. waited detects a
+	// hang in which nothing is in flight, because the file system above the device rejects or holds
+	// back writes.
 	stalled, waited time.Duration
 
 	probing bool

@@ -62,8 +62,8 @@ func (a diskEntry) volumes() string   { return filepath.Join(a.Root, "volumes") 
 
 var errGone = errors.New("the disk is missing: reconnect it and restart the server, or replace it if it is lost")
 
-// present returns an error if Root holds something other than this disk, such as the empty mount
-// point.
+// present returns an error unless this disk is available at Root. For example, Root may be only the
+// empty mount point.
 func (a diskEntry) present() error {
 	if a.ID == "" {
 		return nil

@@ -100,9 +100,10 @@ func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.
 	return int64(total), cmp.Or(err, errRoom)
 }
 
-// Add attaches what Inspect accepts. An empty device is formatted with XFS; an Argon disk keeps its
-// replicas. recorded are this server's disks in the catalog, whose names are not given to other disks.
-// use is called before the disk becomes visible. Add returns the disk as it is after attaching.
+// Add attaches the device or directory at path, which must pass Inspect. An empty device is
+// formatted with XFS, and an Argon disk keeps its replicas. recorded lists this server's disks in
+// the catalog, so that Add does not reuse their names for other disks. Add calls use before the
+// disk becomes visible, and returns the disk's state after attaching.
 func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk, use func(*Disk)) (*argonv1.AddDiskResponse, error) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -115,7 +116,7 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.entry.ID == a.ID && disk.used }) {
 		return nil, fmt.Errorf("disk %s has the same ID and was in use since this server started: if this is that disk, restart the server", a.Name)
 	}
-	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil { // A partly created file system would be rejected on the next attempt.
+	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil { // Ignore cancellation, because the next attempt would reject a partly created file system.
 		if label == nil {
 			a.release()
 		}
@@ -133,7 +134,8 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 	return found, nil
 }
 
-// prepare formats and mounts a device as needed, rescans the replicas, and labels and lists the disk.
+// prepare formats and mounts a device as needed, rescans the replicas, writes the disk's label and
+// adds the disk to the disk list.
 func (d *Disks) prepare(ctx context.Context, a *diskEntry, found *argonv1.AddDiskResponse) (err error) {
 	var st unix.Stat_t
 	if err := unix.Stat(a.Root, &st); err != nil {
@@ -164,7 +166,8 @@ func (d *Disks) prepare(ctx context.Context, a *diskEntry, found *argonv1.AddDis
 	return d.enlist(*a)
 }
 
-// enlist labels a disk and writes it to the list, in place of an earlier entry for the same disk.
+// saveEntry writes a disk's label and stores its entry in the disk list, replacing any earlier
+// entry for the same disk.
 func (d *Disks) enlist(a diskEntry) error {
 	if err := d.writeLabel(a); err != nil {
 		return err
@@ -173,7 +176,8 @@ func (d *Disks) enlist(a diskEntry) error {
 	return d.write(diskList{max(d.list.Count, diskNumber(a.Name)), append(others, a)})
 }
 
-// nameFor returns the name under which this server knew a disk, or else a name that was never used.
+// nameFor returns the name that the disk previously had on this server. For a new disk, it returns
+// a name that has never been used.
 func (d *Disks) nameFor(label *argonv1.DiskLabel, recorded []*argonv1.Disk) string {
 	for _, a := range d.list.Disks {
 		if a.ID == label.GetId() {
@@ -221,8 +225,8 @@ func writeFileDurably(path string, data []byte) error {
 	return cmp.Or(layer.OS{}.SyncDir(dir), layer.OS{}.SyncDir(filepath.Dir(dir)))
 }
 
-// Remove takes a disk off the list, calls end and releases the disk. It does not wait for an
-// unhealthy disk, which may never respond.
+// Remove deletes a disk from the disk list, calls end, and then releases the disk. For an unhealthy
+// disk, which may never respond, the last two steps run in the background.
 func (d *Disks) Remove(name string, end func()) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()

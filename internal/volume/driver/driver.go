@@ -28,7 +28,7 @@ type Capabilities struct {
 	MasksErrors bool
 }
 
-// Default is the store of a volume whose record names none.
+// Default is the store of a volume whose record does not specify one.
 const Default = argonv1.VolumeStore_VOLUME_STORE_MIRROR
 
 // Lookup returns the capabilities of a store and reports whether the store is known. A new store is

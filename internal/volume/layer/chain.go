@@ -33,8 +33,8 @@ type chain struct {
 	slots   []uint8       // parallel to entries; the values stored in where
 	base    *lazyBase     // the content below all layers
 
-	// stamps holds each region's newest stamp across all layers. At 8 bytes per region, it takes 8
-	// MiB per TiB.
+	// stamps holds, for each region, the newest stamp across all layers. A stamp is the generation
+	// in which the region was last written. At 8 bytes per region, stamps takes 8 MiB per TiB.
 	stamps []atomic.Uint64
 	// where holds, for each block, the slot of the newest layer that has it. At one byte per block,
 	// it takes 16 MiB per TiB. It is nil while there is one layer and no base. Slot 0 is the oldest

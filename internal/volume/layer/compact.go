@@ -10,11 +10,13 @@ import (
 const (
 	// moveRegions bounds the regions that one compaction step moves or one flatten step copies.
 	moveRegions = 4
-	// stampRegions bounds a compaction step that moves mostly stamps.
+	// stampRegions bounds the regions that one compaction step covers when most of them have only a
+	// stamp to move and no data.
 	stampRegions = 512
 )
 
-// cursor is the position of a pass over a layer's regions. Losing it costs at most one extra pass.
+// cursor is the position of a pass over a layer's regions. It need not be persisted, because losing
+// it costs at most one extra pass.
 type cursor struct {
 	layer  uint32
 	region int
@@ -34,14 +36,14 @@ func (c *chain) mergeableLayer() int {
 	return slices.IndexFunc(c.entries[:len(c.entries)-1], func(e Entry) bool { return e.Snapshot == 0 })
 }
 
-// MoveDown moves some of a layer's blocks into the layer below, from which no snapshot separates
-// it. Readable content does not change. If drained is true, the layer is empty and the caller
-// should call DropLayer. MoveDown must not run concurrently with anything else that moves blocks or
-// deletes snapshots.
+// MoveDown runs one compaction step: it moves some of a layer's blocks into the layer below. No
+// snapshot separates the two layers, so readable content does not change. If drained is true, the
+// upper layer is empty and the caller should call DropLayer. MoveDown must not run concurrently
+// with anything else that moves blocks or deletes snapshots.
 //
-// It first makes the copied data durable, then updates the lower layer's rows, then the upper
-// layer's rows, and only then frees the upper layer's space. At every instant, the newest layer
-// that holds a block has its content.
+// MoveDown first makes the copied data durable, then updates the lower layer's table rows, then the
+// upper layer's rows, and only then frees the upper layer's space. At every instant, the newest
+// layer that holds a block has its content.
 func (f *Files) MoveDown() (drained bool, err error) {
 	c := f.current()
 	i := c.mergeableLayer()
@@ -73,7 +75,8 @@ func (f *Files) MoveDown() (drained bool, err error) {
 	return false, nil
 }
 
-// current returns the chain for callers that do not otherwise prevent its replacement.
+// current returns the chain, reading it under the maps lock. It is for callers that do not
+// otherwise prevent the chain from being replaced.
 func (f *Files) current() *chain {
 	f.maps.RLock()
 	defer f.maps.RUnlock()
@@ -84,8 +87,8 @@ func (f *Files) current() *chain {
 type movePlan struct {
 	blocks []int64 // blocks held by the upper layer
 	unused map[int64]bool
-	down   []mark // marks for the lower layer
-	clear  []mark // marks for the upper layer
+	down   []mark // row changes for the lower layer's table
+	clear  []mark // row changes for the upper layer's table
 	next   int    // region at which to continue
 }
 
@@ -110,8 +113,8 @@ func (p *movePlan) add(g geometry, region int, r row) {
 }
 
 // planMove finds the next regions in which layer i+1 holds blocks or has a newer stamp than the
-// layer below. A layer can have stamps without blocks: while it was the lowest of its group, it
-// received the stamps of in-place writes to the layers above it.
+// layer below. A layer can have a stamp for a region in which it holds no blocks, because the
+// lowest layer of a group records the stamps of in-place writes to the layers above it.
 func (f *Files) planMove(c *chain, i int) (*movePlan, error) {
 	g := f.geometry()
 	p := &movePlan{unused: map[int64]bool{}}
@@ -243,8 +246,9 @@ func (g geometry) spans(blocks []int64) []span {
 	return list
 }
 
-// Settle persists provisional table entries. Deleting a snapshot and DropBase also do so, but with
-// writes blocked; calling Settle first shortens that pause.
+// Settle makes the tables' provisional entries, which are written but not yet synced, durable.
+// DeleteSnapshot and DropBase also do so, but with writes blocked. Calling Settle first shortens
+// that pause.
 func (f *Files) Settle() error { return f.current().settle() }
 
 // settle persists the provisional entries of all tables.
@@ -257,7 +261,8 @@ func (c *chain) settle() error {
 	return nil
 }
 
-// DropLayer removes a layer that MoveDown has drained from the chain, and deletes its files.
+// DropLayer removes the layer that MoveDown has emptied from the chain, and deletes the layer's
+// files.
 func (f *Files) DropLayer() error {
 	c := f.chain.Load()
 	i := c.mergeableLayer()
@@ -282,7 +287,8 @@ func (f *Files) DropLayer() error {
 	return nil
 }
 
-// simplest returns the chain without its block map if there is only one layer and no base.
+// withoutUnneededMap returns the chain without its block map if there is only one layer and no
+// base. Otherwise it returns c.
 func (c *chain) simplest() *chain {
 	if len(c.layers) > 1 || c.based() {
 		return c

@@ -13,8 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// A layer that was the lowest of the newest group has stamps for regions in which it holds no
-// blocks, from in-place writes to the layers above. Those stamps must survive its compaction.
+// The lowest layer of the newest group records the stamps of in-place writes to the layers above
+// it, so it can have stamps for regions in which it holds no blocks. Compacting that layer must
+// preserve those stamps.
 func TestCompactionKeepsStamps(t *testing.T) {
 	m, err := newModel(simfs.New(rand.New(rand.NewPCG(1, 1))), 0, layer.Hooks{})
 	must := orFatal(t)
@@ -97,8 +98,9 @@ func TestCompactionBeforeCopyUp(t *testing.T) {
 	t.Run("later copy-up", func(t *testing.T) { compactBeforeCopyUp(t, 512, "(*Files).fetch(") })
 }
 
-// compactBeforeCopyUp first writes before bytes to another block. reader is the function that then
-// reads the block being copied up.
+// compactBeforeCopyUp races compaction with a copy-up. before is the number of bytes to write to an
+// unrelated block first. reader names the function that is expected to read the block being copied
+// up.
 func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 	const elsewhere = 4 << 20
 	var held, release, punched chan struct{} // the hooks do not block while these are nil
@@ -139,7 +141,7 @@ func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 		_, err := f.MoveDown()
 		compacted <- err
 	}()
-	awaitStack("sync.(*RWMutex).Lock(", "(*Files).moved(") // it has copied the block and waits for the reader
+	awaitStack("sync.(*RWMutex).Lock(", "(*Files).moved(") // compaction has copied the block and is waiting for the read
 	go func() { wrote <- f.Write(block[:512], 512, 9) }()
 	awaitStack("sync.(*RWMutex).RLock(", reader)
 	close(release)

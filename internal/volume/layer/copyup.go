@@ -40,8 +40,9 @@ func (f *Files) fetch(r *request) error {
 	return nil
 }
 
-// mayShare reports whether a reflink into this layer has succeeded or none has been attempted. A
-// file system that supports reflinks can still fail one, for example when it is full.
+// mayShare reports whether a reflink into this layer is expected to work, because one has succeeded
+// before or none has been attempted. A file system that supports reflinks can still fail one, for
+// example when it is full.
 func (l *layerFiles) mayShare() bool { return l.shared.Load() || !l.copied.Load() }
 
 func (r *request) release() {
@@ -51,8 +52,9 @@ func (r *request) release() {
 	r.below = nil
 }
 
-// copyUp copies the wanted blocks from their current location. Until the lock is held, compaction
-// may move a block and free its old space. The source blocks are never written.
+// copyUp copies the blocks that r needs into the newest group. It looks up their location while
+// holding the maps lock, because until then compaction may move a block and free its old space. The
+// source blocks are never written.
 func (b *batch) copyUp(r *request) error {
 	wants := b.toCopy
 	b.toCopy = nil

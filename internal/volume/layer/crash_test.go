@@ -17,7 +17,7 @@ var errStopped = errors.New("simulated process crash")
 // half of it is applied. All later calls fail.
 type crashFS struct {
 	layer.FS
-	left    int // calls until the crash; negative means never
+	left    int // number of calls left before the crash; negative disables the crash
 	stopped bool
 }
 

@@ -38,8 +38,8 @@ type Files struct {
 	chain   atomic.Pointer[chain]
 	version uint64 // incremented when blocks move or the chain changes; guarded by maps
 	moving  atomic.Pointer[moving]
-	// damaged is the number of unreadable table sectors. lost is set if block locations were lost
-	// with them.
+	// damaged is the number of unreadable table sectors. lost is set if any of those sectors
+	// recorded which blocks a layer holds.
 	damaged int
 	lost    bool
 
@@ -49,8 +49,8 @@ type Files struct {
 	compacting, flattening cursor
 
 	summing sync.Mutex
-	// sums is the checksum file, opened on first use. zerosSum caches the checksum of a run of zero
-	// bytes whose length is zeros. All are guarded by summing.
+	// sums is the checksum file, opened on first use. zerosSum caches the checksum of an all-zero
+	// range, and zeros is that range's length in bytes. All three are guarded by summing.
 	sums     File
 	zeros    int64
 	zerosSum [32]byte
@@ -277,8 +277,8 @@ func (f *Files) loadLayer(c *chain, i int, g geometry) error {
 	return err
 }
 
-// bootNumber returns the number of the current boot, or 0 until the superblock records that the
-// replica was opened in it.
+// bootNumber returns the number of the current boot. It returns 0 until the superblock records that
+// the replica was opened during this boot.
 func (f *Files) bootNumber() uint64 {
 	sb := f.sb.Load()
 	if sb.BootID != f.boot {
@@ -291,8 +291,8 @@ func (f *Files) bootNumber() uint64 {
 // as changed in every generation.
 func (f *Files) DamagedSectors() int { return f.damaged }
 
-// Lost reports whether a damaged sector recorded which blocks a layer holds. If so, the replica no
-// longer has the volume's content.
+// Lost reports whether any damaged table sector recorded which blocks a layer holds. If so, the
+// replica no longer has the volume's content.
 func (f *Files) Lost() bool { return f.lost }
 
 // removeOld deletes the files that belong to no current layer or snapshot.
@@ -441,8 +441,9 @@ func (f *Files) nextNumber() uint32 {
 	return highest + 1
 }
 
-// Changed sets a bit for each grain in the range that was written in generation since or later. The
-// range and grain are in bytes. The first grain is the lowest bit of the first byte.
+// Changed divides the range into chunks of grain bytes, and sets a bit in bits for each chunk that
+// was written in generation since or later. off and n are in bytes. The first chunk is the lowest
+// bit of the first byte.
 func (f *Files) Changed(since uint64, off, n, grain int64, bits []byte) {
 	stamps := f.chain.Load().stamps
 	changed(f.geometry(), f.sb.Load().Generation, since, off, n, grain, bits, func(r int) uint64 { return stamps[r].Load() })
@@ -473,7 +474,8 @@ func (f *Files) SyncData() error {
 		if err := l.data.Sync(); err != nil {
 			return err
 		}
-		// This syncs only the little data written since, but copy-ups wait for it.
+		// settle syncs the data again and blocks copy-ups meanwhile. After the Sync above, little
+		// is left to write.
 		if err := l.table.settle(); err != nil {
 			return err
 		}

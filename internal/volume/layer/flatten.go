@@ -17,7 +17,8 @@ func (f *Files) Flattened() uint64 {
 	return uint64(min(int64(f.flattening.region)*f.geometry().region, f.Size()))
 }
 
-// flattenRegions bounds a step over holes in the base, which are cheap.
+// flattenRegions bounds the regions that one flatten step scans. It is large because holes in the
+// base are cheap to process.
 const flattenRegions = 512
 
 // FlattenStepBytes returns the maximum number of bytes that one CopyDown call writes.

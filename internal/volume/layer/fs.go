@@ -84,7 +84,7 @@ func (OS) Open(name string, create bool) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // a hint; see readAhead
+	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // advisory, so errors are ignored; see readAhead
 	return osFile{f, &readAhead{}}, nil
 }
 
@@ -141,9 +141,9 @@ func (f osFile) ReadAt(p []byte, off int64) (int, error) {
 	return f.File.ReadAt(p, off)
 }
 
-// writebackThreshold is the write size in bytes from which writeback starts immediately. Otherwise
-// a stream would accumulate in memory while the disk is idle, and the next flush by any client
-// would wait for all of it.
+// writebackThreshold is the minimum size, in bytes, of a write for which writeback starts
+// immediately. Without early writeback, a stream of large writes would accumulate in memory while
+// the disk is idle, and the next flush by any client would wait for all of it.
 const writebackThreshold = 256 << 10
 
 // writeStep bounds the size of one write system call, in bytes. Larger writes make the page cache

@@ -149,7 +149,7 @@ func FuzzParse(f *testing.F) {
 // After a power cut during a superblock update, Open finds either the old or the new superblock.
 func TestSuperblockSurvivesPowerCuts(t *testing.T) {
 	small := testSuperblock()
-	small.Size = 4096 // a crash copies the whole file
+	small.Size = 4096 // keep the file small, because a simulated crash copies all of it
 	for seed := range uint64(300) {
 		fs := simfs.New(rand.New(rand.NewPCG(seed, 1)))
 		if err := layer.Create(fs, "/r/v/1", small); err != nil {

@@ -66,7 +66,7 @@ func (c content) clone() content {
 	return d
 }
 
-// put records a write. flush records that everything is durable.
+// put records a write of value to a sector.
 func (c content) put(sector int, value uint64) {
 	c.now[sector] = value
 	c.maybe[sector][value] = true
@@ -91,8 +91,9 @@ func sectorOf(v uint64) []byte {
 	return bytes.Repeat(binary.LittleEndian.AppendUint64(nil, v), volume.SectorSize/8)
 }
 
-// adopt checks that read is a permitted state and makes it the durable content. A write that
-// survived must have its stamp; a lost write needs none.
+// adopt checks that the data in read is a permitted state after a power cut, and makes it the
+// model's durable content. The region of a write that survived must be stamped with that write's
+// generation. A lost write requires no stamp.
 func (c content) adopt(read []byte) error {
 	copy(c.stamps, c.durable)
 	for i := range c.now {
@@ -283,7 +284,7 @@ func (m *model) revert(id uint32, first, n int) error {
 		var value uint64
 		if i < len(s.now) {
 			value = s.now[i]
-			for may := range s.maybe[i] { // unflushed data may be lost from both
+			for may := range s.maybe[i] { // a power cut may drop unflushed data from both the snapshot and the volume
 				m.volume.maybe[i][may] = true
 			}
 		}
@@ -304,7 +305,7 @@ func (m *model) resize(more int) error {
 	return nil
 }
 
-// compact and flatten each perform one step.
+// compact performs one step of compaction.
 func (m *model) compact() error {
 	drained, err := m.files.MoveDown()
 	if err == nil && drained {

@@ -7,10 +7,11 @@ import (
 	"slices"
 )
 
-// Layout of table pages. An update overwrites the older copy of a pair with the next sequence
-// number, so the previous state survives until the new one is written. Each sector carries the
-// sequence number and a checksum. Disks write sectors atomically, so a sector that is neither blank
-// nor valid has been corrupted rather than torn by a power cut.
+// These constants define the layout of table pages. Each page is stored as a pair of copies. An
+// update overwrites the older copy and uses the next sequence number, so the previous state
+// survives until the new one is written. Each sector carries the sequence number and a checksum.
+// Disks write sectors atomically, so a sector that is neither blank nor valid has been corrupted
+// rather than torn by a power cut.
 const (
 	tableMagic     = "ARGONTB2"
 	sectorSize     = 512
@@ -26,8 +27,9 @@ const (
 	offOldPage, offOldSeq, offOldStamps = 8, 16, 32
 	oldRowsPerPage                      = (offSum - offOldStamps) / 8
 
-	// A provisional copy's sequence field has the highest bit set, followed by the number of the
-	// boot in which it is valid and then the sequence number.
+	// A provisional copy of a page is valid only until the next reboot. Its sequence field has the
+	// highest bit set, followed by the number of the boot in which it is valid and then the
+	// sequence number.
 	provisionalBit = 1 << 63
 	bootShift      = 40
 	maxSequence    = 1<<bootShift - 1

@@ -19,8 +19,9 @@ func drawRows(t *rapid.T, n int) []row {
 	return rows
 }
 
-// A page overwrites the older copy sector by sector. After any subset of those writes, each sector
-// reads as old or new. A flipped bit is detected.
+// TestTablePageTornWrite simulates a torn update, in which only some sectors of the new page
+// overwrite the older copy. Each sector must then read as either old or new, and a flipped bit must
+// be detected.
 func TestTablePageTornWrite(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pair := make([]byte, pairSize)

@@ -1,7 +1,8 @@
 package layer
 
-// runs calls found for each run of consecutive blocks in the range that share a slot, until found
-// returns false.
+// runs calls found for each run of consecutive blocks in the range that are stored in the same
+// layer, until found returns false. The slot function maps a block to the slot that identifies its
+// layer.
 func (c *chain) runs(g geometry, off, n int64, slot func(block int64) uint8, found func(s span, slot uint8) (bool, error)) error {
 	for at, end := off, off+n; at < end; {
 		block := at / g.block
@@ -66,8 +67,8 @@ func (f *Files) ReadCached(p []byte, off int64) bool {
 	return all
 }
 
-// extentsStep is how many bytes Extents scans per acquisition of the lock, for which block moves
-// and snapshots wait.
+// extentsStep is how many bytes Extents scans before it releases the maps lock. Block moves and
+// snapshots wait for that lock.
 const extentsStep = 256 << 20
 
 // Extents calls found for each hole or data extent in the range, until found returns false. found
@@ -139,8 +140,8 @@ func (c *chain) slotExtents(slot uint8, s span, found func(n int64, hole bool) b
 	return c.base.extents(s.from, s.len(), found)
 }
 
-// HasData sets a bit for each grain in the range that may hold non-zero data. The bit layout is
-// that of Changed.
+// HasData divides the range into chunks of grain bytes, and sets a bit for each chunk that may hold
+// nonzero data. The bit layout is the same as for Changed.
 func (f *Files) HasData(off, n, grain int64, bits []byte) error {
 	return hasData(f.Extents, off, n, grain, bits)
 }

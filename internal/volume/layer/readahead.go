@@ -62,7 +62,8 @@ func (r *readAhead) next(off, n int64) span {
 	return prefetch
 }
 
-// recordIfNoPrefetch records a read only if it needs no prefetch, and reports whether it did.
+// recordIfNoPrefetch records a read only if it needs no prefetch, and reports whether the read was
+// recorded.
 func (r *readAhead) recordIfNoPrefetch(off, n int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -73,9 +74,10 @@ func (r *readAhead) recordIfNoPrefetch(off, n int64) bool {
 	return prefetch.len() == 0
 }
 
-// stampEnd returns the offset up to which regions are stamped for a request. A long write stream
-// stamps the regions that it is about to reach, so it waits for one sync instead of one per region.
-// An extra stamp only lengthens a later resync. The caller must hold the commit lock.
+// stampEnd returns the offset up to which a request stamps regions with its generation. A long
+// sequential write also stamps the regions that it is about to reach, so that it waits for one sync
+// instead of one per region. An unnecessary stamp is harmless, except that a later resync copies
+// that region. The caller must hold the commit lock.
 func (b *batch) stampEnd(r *request) int64 {
 	s, end := &b.f.commit.stream, r.off+r.n
 	if r.p == nil || b.c.where != nil { // with layers, stamps can wait for the next flush

@@ -7,19 +7,20 @@ import "sync/atomic"
 // detected, the regions written in the previous generation are stamped together. At worst, a resync
 // after a failure copies those regions unnecessarily.
 
-// rewriteThreshold is how many regions on a table page must be written again before the others are
-// stamped.
+// rewriteThreshold is how many of the previous generation's regions on a table page must be written
+// again before the rest of them are stamped in advance.
 const rewriteThreshold = 4
 
-// recentWrites records the regions written in a generation and in the last earlier generation that
-// had writes. Stamps cannot provide this, because some were set ahead of writes that never came. It
-// is safe for concurrent use.
+// recentWrites records the regions written in one generation and in the last earlier generation
+// that had writes. The stamps do not give this information, because some were set in advance for
+// writes that never came. recentWrites is safe for concurrent use.
 type recentWrites struct {
 	generation  uint64
 	now, before regionSet
 }
 
-// regionSet is a bitmap of the regions that the volume had when the set was created.
+// regionSet is a set of regions, stored as a bitmap. It ignores regions that were added to the
+// volume after the set was created.
 type regionSet []atomic.Uint64
 
 func (s regionSet) has(region int) bool {
@@ -55,12 +56,13 @@ func (f *Files) recordWrite(r *request) *recentWrites {
 	return cur
 }
 
-// stampRecent stamps the regions that are likely to be written soon, on the table page that the
-// request changes anyway.
+// stampRecent stamps the regions that are likely to be written soon. It considers only regions on
+// the table page that the request has to write anyway.
 func (b *batch) stampRecent(r *request) {
 	own, perPage := int(r.off/b.g.region), b.into.table.perPage()
-	// Only in-place writes need a sync. Those regions have also changed since the last snapshot, so
-	// no export grows.
+	// Stamp only regions that are written in place, because only those writes wait for a sync.
+	// These regions have already changed since the last snapshot, so the extra stamps do not
+	// enlarge an incremental export.
 	inPlace := func(region int) bool { return b.c.where == nil || b.c.holdsAny(b.g, region) }
 	if r.recent == nil || b.marks[own].stamp != r.stamp || !inPlace(own) {
 		return

@@ -134,8 +134,8 @@ func (f *Files) DeleteSnapshot(id uint32) error {
 	if i < 0 {
 		return nil
 	}
-	// The older layers are about to be written in place, which allows only stamps to be
-	// provisional.
+	// The older layers are about to be written in place. That is safe only if nothing in their
+	// tables except stamps is provisional, so make the tables durable first.
 	if err := c.settle(); err != nil {
 		return fmt.Errorf("replica %s: %w", f.dir, err)
 	}
@@ -145,7 +145,7 @@ func (f *Files) DeleteSnapshot(id uint32) error {
 		return err
 	}
 	f.replace(newChain(entries, c.layers, c.slots, c.base, c.stamps, c.where))
-	// The next Open deletes any leftover file.
+	// Ignore the error, because the next Open deletes any leftover file.
 	_ = f.removeSnapshotSums(id)
 	return nil
 }
@@ -157,7 +157,7 @@ func (f *Files) Resize(size int64) error {
 		return nil
 	}
 	f.unprepare()
-	if err := f.closeSums(); err != nil { // it is extended when reopened
+	if err := f.closeSums(); err != nil { // the checksum file is extended when it is reopened
 		return fmt.Errorf("replica %s: %w", f.dir, err)
 	}
 	c := f.chain.Load()

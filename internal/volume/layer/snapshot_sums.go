@@ -138,9 +138,9 @@ func (v *View) verify(p []byte, off int64, mustBeRecorded bool) error {
 	return nil
 }
 
-// compareSnapshotSum compares the checksum of a snapshot's region with the recorded one. It uses
-// the snapshot's own record, or that of a later snapshot or of the volume if they have the same
-// blocks in the region.
+// compareSnapshotSum compares the checksum of a snapshot's region with the recorded checksum. It
+// uses the snapshot's own record if there is one. Otherwise it uses the record of a later snapshot
+// or of the volume, provided that the region has not changed in between.
 func (f *Files) compareSnapshotSum(v *View, region int, actual sumRecord) (out wire.Sum, e Entry, err error) {
 	out = wire.Sum{State: wire.SumNew, Sum: actual.sum}
 	f.maps.RLock()
@@ -182,8 +182,9 @@ func sumState(recorded, actual sumRecord) uint8 {
 	return wire.SumDiffers
 }
 
-// inheritSum copies the volume's checksum record to the newest snapshot if both have the same
-// blocks in the region. The next write invalidates the volume's record.
+// inheritSum copies the volume's checksum record to the newest snapshot if the region has not
+// changed since that snapshot. The copy stays valid after the next write has invalidated the
+// volume's record.
 func (f *Files) inheritSum(region int, actual sumRecord) error {
 	f.maps.RLock()
 	defer f.maps.RUnlock()

@@ -74,7 +74,8 @@ func (f *Files) Sum(region int, generation uint64) (wire.Sum, error) {
 	return out, err
 }
 
-// compareSum compares a region's checksum with its record, if that is still valid.
+// compareSum compares a region's checksum with the recorded one, unless the region has changed
+// since it was recorded.
 func (f *Files) compareSum(region int, actual sumRecord) (wire.Sum, error) {
 	out := wire.Sum{State: wire.SumNew, Sum: actual.sum}
 	stored, ok, err := f.volumeRecord(region)

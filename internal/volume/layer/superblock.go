@@ -12,8 +12,8 @@ import (
 // FormatVersion is the on-disk format that this package writes. It can also read version 1.
 const FormatVersion = 2
 
-// RegionSize is the granularity of change tracking in bytes. Each superblock stores its own value,
-// which may differ.
+// RegionSize is the default granularity of change tracking, in bytes. An existing replica uses the
+// region size stored in its superblock, which may differ.
 const RegionSize = 1 << 20
 
 // BlockSize is the size of one superblock copy. A disk's atomic write unit is no larger than this,
@@ -24,7 +24,8 @@ const magic = "ARGONSB1"
 
 // Superblock is a replica's metadata.
 type Superblock struct {
-	// Sequence increases with each write. The valid copy with the higher value wins.
+	// Sequence increases with each write. Of the two copies on disk, the valid copy with the higher
+	// Sequence is current.
 	Sequence    uint64
 	ClusterID   string // at most 32 bytes, like VolumeID
 	VolumeID    string
@@ -42,7 +43,8 @@ type Superblock struct {
 	// BootID identifies the kernel boot in which the replica was last opened. It is at most 40
 	// bytes long.
 	BootID string
-	// Boots counts those boots, starting at 1. Only the bits in maxBoot are significant.
+	// Boots counts the kernel boots in which the replica has been opened, starting at 1. Only the
+	// bits in maxBoot are significant.
 	Boots uint32
 	// Layers lists the layers, oldest first. There is at least one, and the newest receives writes.
 	Layers []Entry

@@ -9,13 +9,15 @@ import (
 	"sync"
 )
 
-// A table records, for each region of a layer, when the region was last written and which of its
-// blocks the layer holds. Entries are durable before they take effect: an unstamped region cannot
-// have been written, and the whole content of a held block is durable in the layer.
+// A table records, for each region of a layer, the generation in which the region was last written
+// (its stamp) and which of its blocks the layer holds. Entries are durable before they take effect:
+// a region without a stamp cannot have been written, and the whole content of a held block is
+// durable in the layer.
 //
-// A page can also be provisional. The page and the content of the blocks that it marks as held are
-// then only in the page cache, and the page is valid until the next boot. After a power cut the
-// previous page applies, so the blocks are read from their old locations.
+// A table page can also be provisional, which means that the page and the content of the blocks
+// that it marks as held are only in the page cache. Such a page is valid until the next boot. After
+// a power failure the previous version of the page applies, so the blocks are read from their old
+// locations.
 //
 // Only the pages' sequence numbers are kept in memory. Files keeps the merged state of all tables.
 type table struct {
@@ -36,10 +38,10 @@ type table struct {
 	seqs  []uint64     // sequence number of each page's newest valid copy
 }
 
-// mark is a change to a row.
+// mark is a change to one region's table row.
 type mark struct {
 	region     int
-	stamp      uint64 // new lower bound
+	stamp      uint64 // the row's stamp is raised to at least this value
 	set, clear uint16 // blocks to mark as held, and as no longer held
 }
 
@@ -99,8 +101,8 @@ func (t *table) each(page int, rows []row, found func(region int, r row) bool) b
 	return true
 }
 
-// scan reads each written page, starting at page first. If upTo is 0, it reads each page only up to
-// its known sequence number.
+// scan calls found for each written page, starting at page first. Page copies with a sequence
+// number above upTo are ignored. If upTo is 0, the limit is each page's entry in t.seqs.
 func (t *table) scan(first int, upTo uint64, found func(page int, state pairState, rows []row) bool) (damaged int, err error) {
 	t.pages.RLock()
 	defer t.pages.RUnlock()
@@ -124,7 +126,7 @@ func (t *table) scan(first int, upTo uint64, found func(page int, state pairStat
 	return damaged, nil
 }
 
-// page reads a page.
+// page reads and decodes a table page, ignoring any copy whose sequence number is above upTo.
 func (t *table) page(page int, upTo uint64) (rows []row, state pairState, err error) {
 	pair := make([]byte, pairSize)
 	if _, err := t.file.ReadAt(pair, int64(page)*pairSize); err != nil {
@@ -203,8 +205,9 @@ func (t *table) apply(marks []mark) error {
 	return t.err
 }
 
-// applyProvisional applies marks that settle makes durable later. The content of newly held blocks
-// must already be written. Errors are as for apply.
+// applyProvisional writes marks without syncing them. A later call to settle makes them durable.
+// The content of newly held blocks must already be written. Errors have the same meaning as for
+// apply.
 func (t *table) applyProvisional(marks []mark) error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -302,8 +305,9 @@ func (t *table) writePages(marks []mark, boot uint64) (done []pageUndo, err erro
 	return done, nil
 }
 
-// next returns the sequence that selects the copy of a pair that is safe to overwrite, leaving the
-// durable one intact.
+// next returns the sequence for the next write of a page. Each page is stored as two copies, and
+// the sequence number's parity selects the copy to overwrite. next picks the one that leaves the
+// durable copy intact.
 func (t *table) next(page int, boot uint64) sequence {
 	if t.provisional[page] {
 		return sequence{t.seqs[page] + 2, boot}
@@ -347,7 +351,7 @@ func (t *table) resize(regions int) error {
 		return err
 	}
 	t.regions = regions
-	// An earlier resize that failed on a full disk may have been larger.
+	// t.seqs may already be long enough, if an earlier, larger resize failed on a full disk.
 	t.seqs = append(t.seqs, make([]uint64, max(0, pages-len(t.seqs)))...)
 	return nil
 }

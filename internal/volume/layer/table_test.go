@@ -134,7 +134,8 @@ func TestDamagedTable(t *testing.T) {
 	}
 }
 
-// Concurrent writers in one generation share syncs, and none returns before its stamp is set.
+// Concurrent writers in one generation share syncs, and no write returns before its region is
+// stamped.
 func TestConcurrentStamps(t *testing.T) {
 	dir := t.TempDir()
 	sb := testSuperblock()

@@ -62,7 +62,7 @@ func TestThinWrite(t *testing.T) {
 	}
 }
 
-// A partial page is checked for zeros on its own.
+// When a thin write covers only part of a page, only that part is checked for zeros.
 func TestThinWriteWithinPages(t *testing.T) {
 	f := openNew(t, layer.OS{}, 1<<20)
 	must := orFatal(t)

@@ -85,7 +85,7 @@ func differs(pair [2]*model) string {
 	return ""
 }
 
-// gate is a file system that can block the syncs of data files.
+// blockingSyncFS is a file system that can block the syncs of data files.
 type gate struct {
 	layer.OS
 	mu      sync.Mutex

@@ -43,7 +43,7 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 	return used, min(snapshots, used), nil
 }
 
-// shadowedBytes returns how many bytes in a range of layer l are superseded by a newer layer.
+// shadowedBytes returns how many bytes in a range of layer l are hidden by blocks in a newer layer.
 func (c *chain) shadowedBytes(g geometry, l *layerFiles, s span) (bytes uint64) {
 	for block := s.from / g.block; block*g.block < s.to; block++ {
 		if b := g.span(block); c.bySlot[c.slot(block)] != l {

@@ -17,8 +17,8 @@ type moving struct {
 	done   chan struct{}
 }
 
-// Write stamps the range with generation, unless that is 0, and then writes p. On a full disk it
-// fails, possibly after writing part of p.
+// Write records generation as the stamp of each region in the range, unless generation is 0, and
+// then writes p. On a full disk it fails, possibly after writing part of p.
 func (f *Files) Write(p []byte, off int64, generation uint64) error {
 	return f.execute(&request{off: off, n: int64(len(p)), stamp: generation, p: p})
 }
@@ -221,7 +221,8 @@ func (c *chain) holdsAny(g geometry, region int) bool {
 	return false
 }
 
-// request is a change whose metadata must be committed before the change is made.
+// request is a write or zero operation whose table rows must be committed before the operation can
+// complete.
 type request struct {
 	off, n   int64
 	stamp    uint64
@@ -247,8 +248,8 @@ type committer struct {
 	queueMu sync.Mutex
 	waiting []*request
 
-	mu     sync.Mutex // the commit lock; its holder commits for all waiting requests
-	stream stream     // writes that needed a stamp; guarded by mu
+	mu     sync.Mutex // the commit lock; the goroutine that holds it commits all waiting requests
+	stream stream     // tracks the writes that needed a new stamp; guarded by mu
 }
 
 // prepare returns once the range is stamped and the newest group holds all of its blocks.
@@ -288,15 +289,15 @@ type batch struct {
 	g      geometry
 	into   *layerFiles
 	marks  map[int]mark
-	held   map[int64]bool // blocks that into will hold
+	held   map[int64]bool // blocks that the layer b.into will hold after the commit
 	toCopy []span         // ranges to copy up
 }
 
-// commitBatch writes what the requests need and then updates the in-memory state. It first writes
-// the content of the blocks that the newest group lacks, and then the table rows that mark them as
-// held, along with the stamps. If possible it leaves both in the page cache until the next flush;
-// otherwise it makes them durable in that order. A power cut at any instant therefore leaves each
-// block with its old or its new content.
+// commitBatch commits the requests' metadata and then updates the in-memory state. It first writes
+// the content of the blocks that the newest group lacks. It then writes the table rows, which mark
+// those blocks as held and carry the stamps. If possible, it leaves content and rows in the page
+// cache until the next flush. Otherwise it syncs the content before the rows. A power failure at
+// any instant therefore leaves each block with its old or its new content.
 func (f *Files) commitBatch(requests []*request) error {
 	c := f.chain.Load()
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[c.target], marks: map[int]mark{}, held: map[int64]bool{}}
@@ -334,10 +335,11 @@ func (b *batch) write() error {
 	return t.apply(marks)
 }
 
-// canDefer reports whether the rows can stay provisional until the next flush. If power fails
-// before then, the later writes are lost together with the rows, because they went to blocks that
-// only those rows mark as held. That does not apply to a region in which the newest group already
-// held blocks. Those are written in place, so their stamp must be durable.
+// canDefer reports whether the rows can stay provisional, that is, unsynced, until the next flush.
+// This is normally safe: if power fails first, later writes are lost together with the rows,
+// because they went to blocks that only those rows mark as held. It is not safe for a region in
+// which the newest group already holds blocks. Those blocks are written in place, so the region's
+// stamp must be durable first.
 func (b *batch) canDefer(marks []mark) bool {
 	if b.into.table.old || b.into.table.boot() == 0 || b.c.where == nil {
 		return false

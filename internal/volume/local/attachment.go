@@ -17,7 +17,8 @@ import (
 const (
 	// maxInFlight is the maximum number of concurrent requests.
 	maxInFlight = 256
-	// closeTimeout is how long an abandoned attachment waits for its disk.
+	// closeTimeout is how long an ending attachment waits for in-flight disk I/O before it fails
+	// the remaining requests.
 	closeTimeout = 2 * time.Second
 )
 
@@ -48,8 +49,8 @@ type attachment struct {
 	wg        sync.WaitGroup // goroutines that use the file or wait for it
 
 	file layer.File
-	// syncing is held from checking failed until the result of a sync has been stored there. syncs
-	// counts the syncs started.
+	// syncing serializes syncs. It is held from the check of the failed field until the sync's
+	// result has been stored in that field. syncs counts the syncs started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 
@@ -126,7 +127,8 @@ func (a *attachment) open(replicaID uint32) layer.File {
 	}
 }
 
-// reconcile acts on the volume's record.
+// reconcile ends the attachment if the volume's record has a newer epoch, and grows the file if the
+// record asks for a larger size.
 func (a *attachment) reconcile(v *argonv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:
@@ -143,7 +145,7 @@ func (a *attachment) reconcile(v *argonv1.Volume) error {
 
 func (a *attachment) grow(size int64) error {
 	has, err := a.file.Size()
-	if err == nil && has < size { // the file may be larger than a restored catalog records
+	if err == nil && has < size { // the file may already be larger if the catalog was restored from a backup
 		err = a.file.Truncate(size)
 	}
 	if err == nil {
@@ -165,8 +167,8 @@ func (a *attachment) grow(size int64) error {
 	return err
 }
 
-// record updates the volume's record as long as this is its newest attachment, retrying until ctx
-// is done.
+// record updates the volume's record, retrying until ctx is done. It returns volume.ErrDeposed if
+// the volume has a newer attachment.
 func (a *attachment) record(ctx context.Context, change func(*argonv1.Volume)) error {
 	for failures := 1; ; failures++ {
 		_, err := a.store.opts.Catalog.UpdateVolume(ctx, a.id, func(v *argonv1.Volume) error {

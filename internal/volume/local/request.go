@@ -133,10 +133,10 @@ func (a *attachment) sync() error {
 	return a.recordFailure(a.file.Sync())
 }
 
-// recordFailure records a disk error. A later sync may succeed but cannot recover the data that a
-// failed one lost. So no sync is attempted until the volume is attached again, and every write gets
-// the error. A guest that keeps running across a reattach must continue to get it; see
-// Store.failure.
+// recordFailure records a disk error. A later sync may succeed, but it cannot recover the data that
+// a failed sync lost. Therefore no sync is attempted until the volume is attached again, and every
+// write returns the recorded error. A guest that keeps running across a reattach must continue to
+// get the error; see Store.failure.
 func (a *attachment) recordFailure(err error) error {
 	if err == nil {
 		return nil

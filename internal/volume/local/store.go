@@ -47,7 +47,8 @@ type Options struct {
 	ServerID string
 	FS       layer.FS
 	Dir      string
-	// RunDir holds the disk failure markers. Like the guests, it does not survive a reboot.
+	// RunDir holds the disk failure markers. It is cleared by a reboot, which also stops the guests
+	// that the markers apply to.
 	RunDir string
 	// ReserveBytes is the amount of disk space to leave free.
 	ReserveBytes uint64
@@ -64,8 +65,8 @@ type Store struct {
 
 	mu    sync.Mutex
 	files map[string][]uint32 // replica IDs by volume
-	// last holds each volume's newest attachment. The next attachment starts only when that one is
-	// idle.
+	// last holds each volume's newest attachment. A new attachment starts only when the previous
+	// one is idle.
 	last map[string]*attachment
 }
 
@@ -231,8 +232,8 @@ func (s *Store) failureMarker(volumeID string) string {
 	return filepath.Join(s.opts.RunDir, volumeID+".failed")
 }
 
-// failure returns the earlier disk failure of a volume whose guest is still running and may rely on
-// the lost data. For any other attachment it clears the failure.
+// failure returns the volume's earlier disk failure if its guest is still running, because that
+// guest may rely on the lost data. If the guest is not running, failure clears the marker.
 func (s *Store) failure(volumeID string, guestRuns bool) error {
 	if !guestRuns {
 		_ = os.Remove(s.failureMarker(volumeID)) // usually does not exist

@@ -140,8 +140,8 @@ func start(a volume.Attachment, op volume.Op) <-chan error {
 	return done
 }
 
-// A guest that keeps running has lost writes, so its flushes keep failing after a daemon restart. A
-// new guest starts clean.
+// After a disk failure, flushes keep failing for the guest that lost writes, even across a daemon
+// restart. Flushes succeed again for a newly started guest.
 func TestFailureOutlivesTheDaemon(t *testing.T) {
 	w := newFixture(t)
 	a := w.attach(false)

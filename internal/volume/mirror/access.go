@@ -19,14 +19,16 @@ import (
 // per connection, so it costs nothing per read or write.
 
 const (
-	// maxEpoch is far above any epoch that attachments reach, and far below overflow.
+	// maxEpoch is the highest epoch that a peer may claim. It is far above any real epoch, and far
+	// below integer overflow.
 	maxEpoch = 1 << 48
 	// releaseGrace is how long a former primary keeps its connections. A primary releases the volume
 	// in the catalog first, and then tells the replicas that its session ended cleanly.
 	releaseGrace = 5 * time.Second
 	// sizeLookupTimeout bounds the wait for a record that allows a replica to grow.
 	sizeLookupTimeout = 10 * time.Second
-	// confinedMemory bounds the buffers of one confined server's requests to all replicas here, in bytes.
+	// confinedMemory is the limit, in bytes, on the request buffers that one confined server (see
+	// Peer.MayInspect) may use across all replicas on this server.
 	confinedMemory = 512 << 20
 )
 
@@ -35,12 +37,13 @@ type Peer struct {
 	ServerID string
 	// MayInspect allows the server to seal and inspect a replica of a volume that it has not
 	// attached, as `volume promote` does. It never allows reading or writing. A server without
-	// it is confined, and cannot grow a replica beyond the size in the volume's record either.
+	// MayInspect is called confined. A confined server also cannot grow a replica beyond the size
+	// in the volume's record.
 	MayInspect bool
 }
 
-// Serve serves a peer's connection to a replica on this server, and closes it. The connection ends
-// shortly after the volume is released or attached elsewhere.
+// Serve serves a peer's connection to a replica on this server, and closes the connection on
+// return. The connection ends shortly after the volume is released or attached elsewhere.
 func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -98,9 +101,10 @@ func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) erro
 	return nil
 }
 
-// recentRecord returns the view's record of the volume if that supports a peer's claim, and else the newest.
-// A new primary often connects before the view shows its attachment. The view and a quorum read then
-// race, because either may be stalled by the same failure that caused the failover.
+// recentRecord returns the volume's cached record if supports accepts it, and otherwise the latest
+// record. A new primary often connects before the view shows its attachment. In that case
+// recentRecord waits for the view and makes a quorum read concurrently, and uses the first result,
+// because either may be stalled by the failure that caused the failover.
 func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func(*argonv1.Volume) bool) (*argonv1.Volume, error) {
 	fromView := func() *argonv1.Volume {
 		if v := s.View.Volume(volumeID); supports(v) {
@@ -130,7 +134,7 @@ func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func
 }
 
 // awaitDetach waits until the attachment of an epoch has ended, and reports whether that happened
-// before ctx ended. A view that has not reached the epoch yet proves nothing.
+// before ctx was done. It keeps waiting while the view still shows an earlier epoch.
 func (s *Store) awaitDetach(ctx context.Context, volumeID string, epoch uint64) bool {
 	return s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool {
 		return v != nil && (v.GetEpoch() > epoch || v.GetEpoch() == epoch && v.GetAttachment() == nil)

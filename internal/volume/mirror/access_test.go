@@ -89,7 +89,8 @@ func request(nc net.Conn, h wire.Header, payload []byte) (wire.Header, error) {
 	return h, h.Err(text)
 }
 
-// hello seals the replica, or joins a session if that is not 0. It returns the session.
+// hello seals the replica, or joins an existing session if session is not 0. It returns the session
+// ID.
 func hello(nc net.Conn, epoch, session uint64) (uint64, error) {
 	h, err := request(nc, wire.Header{Verb: wire.Hello, Base: session}, wire.Greeting{ClusterID: "c", VolumeID: "v", ReplicaID: 1, Epoch: epoch}.Marshal())
 	return h.Base, err
@@ -105,7 +106,7 @@ func TestReplicaAccess(t *testing.T) {
 	for _, tt := range []struct {
 		name          string
 		view, catalog *argonv1.Volume
-		sealed        uint64 // before the connection
+		sealed        uint64 // epoch in which the replica is sealed before the peer connects
 		peer          mirror.Peer
 		epoch         uint64
 		hello, data   bool
@@ -226,7 +227,8 @@ func TestPromoteRefusesAnAbsurdEpoch(t *testing.T) {
 	}
 }
 
-// A replica that outgrew its record would let a confined primary fill the disk and the memory of a voter.
+// If a replica could grow beyond the size in its record, a primary without Peer.MayInspect could
+// fill a voter's disk and memory.
 func TestConfinedPrimaryCannotOutgrowTheRecord(t *testing.T) {
 	for _, tt := range []struct {
 		name   string

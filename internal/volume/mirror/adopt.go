@@ -85,7 +85,7 @@ func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 	case record.InSync(r) && !sameLineage && !ahead:
 		return Superseded, nil
 	case ahead && othersInSync:
-		// The ID must not be given to a new replica, which would be mistaken for this one.
+		// Reserve the ID, because a new replica with the same ID would be mistaken for this one.
 		v.NextReplicaId = max(v.GetNextReplicaId(), c.GetReplicaId()+1)
 		return Diverged, nil
 	}
@@ -94,8 +94,9 @@ func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 		c.awaitPromotion(v, now)
 		return NeedsPromotion, nil
 	}
-	// An earlier epoch is normal if the volume could not be attached without this replica. It may also be an
-	// old copy of the disk, so the replica is trusted only when there is no alternative or a primary decides.
+	// A replica sealed in an earlier epoch is normal if the volume could not be attached without
+	// this replica. But the disk may also be an old copy. The replica therefore stays in sync only
+	// if no other in-sync replica is reachable, or if the volume has a primary, which then decides.
 	missedEpoch := record.InSync(r) && c.GetSealedEpoch() < v.GetEpoch() && othersInSync && v.GetAttachment() == nil
 	if missedEpoch || !sameLineage && !record.BeingRemoved(r) {
 		distrust(r, "found on a disk that was added", now)
@@ -106,7 +107,8 @@ func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 	return AdoptedOutOfSync, nil
 }
 
-// relocate records the candidate's location in r, which is added to the volume if it is nil.
+// relocate records the candidate's location in r. If r is nil, relocate adds a new replica to the
+// volume.
 func (c Candidate) relocate(v *argonv1.Volume, r *argonv1.Replica, now time.Time) *argonv1.Replica {
 	if r == nil {
 		r = &argonv1.Replica{Id: c.GetReplicaId(), Incarnation: c.GetIncarnation(), Since: timestamppb.New(now)}
@@ -122,7 +124,8 @@ func (c Candidate) relocate(v *argonv1.Volume, r *argonv1.Replica, now time.Time
 	return r
 }
 
-// awaitPromotion empties the in-sync set, which is older than the candidate and therefore proves nothing.
+// awaitPromotion empties the in-sync set, so that the volume is not served until a replica is
+// promoted. The recorded set is older than the candidate and cannot be trusted.
 func (c Candidate) awaitPromotion(v *argonv1.Volume, now time.Time) {
 	for _, r := range v.GetReplicas() {
 		if record.InSync(r) || r.GetId() == c.GetReplicaId() {
@@ -133,15 +136,18 @@ func (c Candidate) awaitPromotion(v *argonv1.Volume, now time.Time) {
 	v.Epoch, v.Attachment, v.Clean = max(v.GetEpoch(), c.GetSealedEpoch())+1, nil, false
 }
 
-// distrust marks a replica as out of sync, with nothing known to be equal, so that a resync copies everything.
+// distrust marks a replica as out of sync and clears its resync progress, so that the next resync
+// copies everything.
 func distrust(r *argonv1.Replica, reason string, now time.Time) {
 	setState(r, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, reason, now)
 	r.EqualBefore, r.CopiedTo, r.CopiedBase = 0, 0, 0
 }
 
-// skipGenerations moves the generation beyond all that were used up to a sealed epoch which a restored
-// catalog has not seen. Otherwise new writes would not change the stamps of regions, and stale checksums
-// would count. Fewer than 2^32 generations pass between two skips, and every skip is followed by a higher epoch.
+// skipGenerations advances the volume's generation past every generation that may have been used up
+// to the sealed epoch. This is needed when a restored catalog has not seen that epoch. Otherwise
+// new writes could leave the generation stamps of regions unchanged, and stale checksums would be
+// treated as valid. The calculation assumes that fewer than 2^32 generations pass between two
+// skips, and that every skip is followed by a higher epoch.
 func skipGenerations(v *argonv1.Volume, sealed uint64) {
 	if sealed < maxFoundNumber {
 		v.Generation = max(v.GetGeneration(), (sealed+1)<<32)

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// adoptionVolume is in epoch 5. Its replicas, with IDs from 1, are written SERVER:in or SERVER:out.
+// adoptionVolume returns a volume in epoch 5. replicas lists its replicas as SERVER:in or
+// SERVER:out, and their IDs start at 1.
 func adoptionVolume(replicas string) *argonv1.Volume {
 	v := &argonv1.Volume{Epoch: 5, Generation: 9, EqualBefore: 8, Clean: true, NextReplicaId: 4}
 	for i, text := range strings.Fields(replicas) {

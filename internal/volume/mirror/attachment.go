@@ -52,9 +52,9 @@ type Link interface {
 	// another one. A local replica's disk may then block the caller, and Done may be called before
 	// Send returns.
 	Send(m *Message, now bool)
-	// Close ends the session. clean means that all writes have been flushed. If free is true, every
-	// message's Done has been called and no buffer is in use. Otherwise the disk is hung, and its
-	// in-flight requests will continue when it recovers.
+	// Close ends the session. clean means that all writes have been flushed. If Close returns true,
+	// every message's Done has been called and no buffer is in use. Otherwise the disk is hung, and
+	// its in-flight requests will continue when it recovers.
 	Close(clean bool) (free bool)
 	// Done returns a channel that is closed when the session breaks.
 	Done() <-chan struct{}
@@ -78,8 +78,8 @@ type Options struct {
 	View    View
 	Dialer  Dialer
 	Config  Config
-	// RollEvery, if not nil, overrides Config.RollEvery. It is called again at each generation
-	// roll, because the cluster may have grown.
+	// RollEvery, if not nil, overrides Config.RollEvery. It is called again whenever a new
+	// generation starts, because the cluster may have grown.
 	RollEvery func() time.Duration
 	Log       *slog.Logger
 	// Group synchronizes volumes that are snapshotted together. If nil, group snapshots are not
@@ -100,7 +100,7 @@ type Group interface {
 // tick is the interval of the core's clock ticks while it has work in progress.
 const tick = 100 * time.Millisecond
 
-// proposePauses is the backoff between attempts to update the record.
+// proposeBackoff is the backoff between attempts to update the record.
 var proposePauses = backoff.Exponential{Initial: tick, Max: 2 * time.Second}
 
 // ErrAbandoned is the error of an attachment that ended uncleanly.
@@ -130,7 +130,7 @@ type Attachment struct {
 	seen     int64 // newest record revision passed to the core
 	ready    chan struct{}
 	isReady  bool
-	// While idle is set, ticks fires only for a pending generation roll.
+	// While idle is set, the ticker runs only if the core is waiting to start a new generation.
 	ticks *time.Ticker
 	idle  bool
 
@@ -282,7 +282,8 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 	a.mu.Unlock()
 	sendAll(sends, lightLoad, inline && len(rest) == 0 && !ends)
 	if ends {
-		// Ending waits for the connections' goroutines, and this may be one of them.
+		// Leave the final effects to finish. Ending the attachment waits for the connections'
+		// goroutines, and the current goroutine may be one of them.
 		a.last <- slices.Clone(rest)
 		return
 	}
@@ -292,8 +293,8 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 }
 
 // sendAll sends to remote replicas first, so that those messages travel while the local disk is
-// busy. Only the last message may run inline, because no work may remain if a disk blocks the
-// goroutine.
+// busy. Only the last local message may run inline: if its disk blocks this goroutine, no other
+// message must be left unsent.
 func sendAll(sends []outgoing, lightLoad, inline bool) {
 	localSends := sends[:0]
 	for _, s := range sends {
@@ -404,7 +405,7 @@ func (a *Attachment) propose(p Proposal) {
 		case err == nil:
 			a.run(func(now time.Duration) []Effect {
 				a.seen = max(a.seen, v.GetMeta().GetRevision())
-				if a.opts.RollEvery != nil { // a roll starts with a record update
+				if a.opts.RollEvery != nil { // starting a new generation always begins with a record update
 					a.core.SetRollEvery(a.opts.RollEvery())
 				}
 				return a.core.Committed(now, v)

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Barrier implements Group for the attachments on one server. They wait for each other only as long
-// as their volumes can stay paused. It is safe for concurrent use.
+// Barrier implements Group for the attachments on one server. The attachments wait for each other
+// only as long as their volumes can stay paused. It is safe for concurrent use.
 type Barrier struct {
 	// Timeout is how long the first participant waits for the last.
 	Timeout time.Duration
@@ -28,8 +28,8 @@ func (NoBarrier) Meet(context.Context, string, int) error { return nil }
 type barrierState struct {
 	present int
 	all     chan struct{}
-	// changed is closed when a participant arrives and when the last one leaves. After that, later
-	// arrivals start a new barrier.
+	// changed is closed when a participant arrives and when the last one leaves. Once all have
+	// left, the next arrival starts a new barrier.
 	changed chan struct{}
 }
 
@@ -79,8 +79,9 @@ func (m *Barrier) begin(name string) *barrierState {
 }
 
 // JoinSnapshot joins a group snapshot as one participant in addition to its volumes. It calls stop
-// once all volumes have their generations, while writes are still running, and returns when all
-// volumes are paused. Whatever stop has paused is then consistent with the snapshots.
+// once every volume has been assigned its snapshot generation, while writes are still running, and
+// returns when all volumes are paused. The state of the workload that stop paused is then
+// consistent with the snapshots.
 func (m *Barrier) JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	if err := m.awaitAll(ctx, group+"/"+barrierReady, volumes); err != nil {
 		return err

@@ -54,7 +54,7 @@ func TestBarrier(t *testing.T) {
 	})
 }
 
-// Volumes that failed to meet retry, and JoinSnapshot sees the new attempt.
+// If volumes time out at the barrier and retry, JoinSnapshot joins the new attempt.
 func TestJoinSnapshotAfterRetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &Barrier{Timeout: time.Second}

@@ -34,15 +34,14 @@ type replicaConn struct {
 	// load is the total data size of the outstanding messages, in bytes.
 	load atomic.Int64
 
-	nc net.Conn
-	in *bufio.Reader
-	// readDeadline is the read deadline.
+	nc           net.Conn
+	in           *bufio.Reader
 	readDeadline time.Time
 	wg           sync.WaitGroup
 	done         chan struct{} // closed when the connection has failed
 	queue        chan *Message
-	// written is closed when the writer has exited. It then uses no message data, and every queued
-	// message is in pending.
+	// written is closed when the writer goroutine has exited. From then on the writer accesses no
+	// message data, and every queued message is in pending.
 	written chan struct{}
 
 	writing sync.Mutex // guards out and corked
@@ -106,7 +105,8 @@ func (l *replicaConn) hello(g wire.Greeting) (wire.Info, error) {
 }
 
 // maxInlinePending is the number of outstanding messages below which the caller writes the next one
-// itself, to avoid waking the writer. With more, it is better to let the writer batch them.
+// itself, to avoid waking the writer goroutine. Above that, it is better to let the writer batch
+// the messages.
 const maxInlinePending = 3
 
 // Send queues a message for the writer, or writes it directly if now is set. The queue can hold
@@ -119,7 +119,7 @@ func (l *replicaConn) Send(m *Message, now bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err != nil {
-		go m.Done(wire.Info{}, wire.ErrSessionOver) // Close may have stopped waiting
+		go m.Done(wire.Info{}, wire.ErrSessionOver) // use a goroutine, because close may no longer be waiting for messages
 		return
 	}
 	l.queue <- m

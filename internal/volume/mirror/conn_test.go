@@ -40,8 +40,9 @@ func (e *echo) connect(context.Context) (net.Conn, error) {
 	return here, nil
 }
 
-// Idle links together send as many pings as one would, and all of them still detect a silent
-// server. An older replica disconnects an idle primary, so links to it keep pinging.
+// All idle links to a server together send only as many pings as one link would, and each still
+// detects a silent server. A replica of an older version disconnects an idle primary, so every link
+// to such a replica keeps pinging.
 func TestIdleLinks(t *testing.T) {
 	const volumes = 20
 	for session, want := range map[uint64]int32{7: 10, 0: 100 * volumes} {
@@ -74,8 +75,8 @@ func TestIdleLinks(t *testing.T) {
 	}
 }
 
-// A stream opens additional connections in the same session. Data written on one is visible on the
-// others, and all of them end when one fails or a new primary seals the replica.
+// Sustained I/O opens additional connections in the same session. Data written on one connection is
+// visible on the others, and all of them end when one fails or a new primary seals the replica.
 func TestMultipleConnections(t *testing.T) {
 	for name, end := range map[string]func(*replicaServer){
 		"one connection is cut": func(s *replicaServer) { _ = s.connections()[1].Close() },
@@ -110,7 +111,7 @@ func TestMultipleConnections(t *testing.T) {
 	}
 }
 
-// An additional connection never starts a session, and joins only its own.
+// An additional connection can join only the current session. It never starts a new session.
 func TestLateConnectionCannotJoin(t *testing.T) {
 	s := newReplicaServer(t)
 	hello := func(session uint64) wire.Header {

@@ -39,8 +39,8 @@ type Config struct {
 	LateThreshold, SlowAfter, SlowBackoff time.Duration
 	// RetryAfter is the delay before retrying a write to a full disk or a failed resync.
 	RetryAfter time.Duration
-	// RollEvery is how long writes are stamped with one generation. After a failure, the data
-	// written since the second-to-last roll is resynced.
+	// RollEvery is how long writes are stamped with one generation before the primary starts (rolls
+	// to) the next. After a failure, the data written since the second-to-last roll is resynced.
 	RollEvery time.Duration
 	// FlushStreak is the number of consecutive flushes, each following a single write, after which
 	// the next flush is predicted (flush.go). Zero disables prediction.
@@ -70,8 +70,8 @@ const (
 	BreakIgnoreIncarnation                      // I7: keep a restarted replica in the set
 	BreakIgnoreFailure                          // I8: keep a failed replica in the set
 	BreakIgnoreAhead                            // I9: serve although the catalog is behind
-	BreakRollUnfinished                         // roll while writes of the old generation are in flight
-	BreakRollUnflushed                          // roll without a flush
+	BreakRollUnfinished                         // start a new generation while writes of the old one are in flight
+	BreakRollUnflushed                          // start a new generation without a flush
 	BreakSourceOnly                             // resync only the source's changes
 	BreakSnapshotUnlocked                       // take snapshots while writes are in flight
 	BreakSnapshotUnflushed                      // mark a snapshot ready before it is flushed
@@ -103,8 +103,8 @@ type phase uint8
 
 const (
 	opening phase = iota
-	// In settling, the source has been chosen but not yet recorded in the catalog. Replicas may
-	// differ and the next primary might choose another source, so nothing may be read.
+	// In the settling phase, the resync source has been chosen but not yet recorded in the catalog.
+	// Replicas may differ and the next primary might choose another source, so nothing may be read.
 	settling
 	serving
 	closing
@@ -148,9 +148,9 @@ type Core struct {
 	lastRequest time.Duration
 
 	proposed     *Proposal
-	barrier      *op // flush of the remaining members before others leave; nil until started
+	barrier      *op // flush of the remaining members that must finish before a replica leaves the set; nil until started
 	flushed      bool
-	timeout      time.Duration // deadline for more responses during attach; 0 until the first
+	timeout      time.Duration // deadline for more replicas to respond during attach; 0 until the first one responds
 	closeFlushed bool          // while closing: everything has been flushed
 	untouched    bool          // while closing: nothing was served in this epoch
 	noted        map[string]bool
@@ -206,7 +206,8 @@ func (c *Core) Trusts(id uint32) bool {
 	return c.phase == serving && p != nil && p.role == member && p.healthy()
 }
 
-// event runs one step and then makes all the progress that the step enabled.
+// event runs step, and then advances every activity that step may have unblocked. It returns the
+// resulting effects.
 func (c *Core) event(now time.Duration, step func()) []Effect {
 	c.now = max(now, c.now)
 	c.effects = c.effects[:0]
@@ -271,8 +272,8 @@ func (c *Core) Tick(now time.Duration) []Effect {
 	})
 }
 
-// Idle reports whether the only pending timed work is the next generation roll, so that Tick can be
-// called rarely.
+// Idle reports whether the only pending timed work is starting the next generation, so that Tick
+// can be called rarely.
 func (c *Core) Idle() bool {
 	return c.phase == serving && len(c.inflight)+len(c.blocked) == 0 && c.proposed == nil && c.clock.rollingTo == 0 &&
 		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != member || !p.healthy() || p.outstanding > 0 }) &&
@@ -420,8 +421,8 @@ func (c *Core) tryOpen() {
 	c.startBlocked()
 }
 
-// reopen revokes the choice of a source that was lost before the catalog recorded it, because
-// another replica may have more data.
+// reopen returns to the opening phase if the chosen source was lost before the catalog recorded the
+// choice. The source must then be chosen again, because another replica may have more data.
 func (c *Core) reopen() {
 	for _, p := range c.peers {
 		if p.role == member && !p.healthy() {

@@ -84,8 +84,9 @@ func TestGrowthOnFullDisk(t *testing.T) {
 	}
 }
 
-// The next primary can detect that a replica was emptied only if its base is no later than the one
-// with which the replica was emptied.
+// A resync does not start until the previous attempt's outcome is in the record. Otherwise it could
+// use an outdated base generation. The next primary can detect that a replica was emptied only if
+// its base generation is no later than the one with which the replica was emptied.
 func TestResyncWaitsForPreviousOutcome(t *testing.T) {
 	v := testVolume(inSyncState, behindState)
 	v.Replicas[1].EqualBefore = 2

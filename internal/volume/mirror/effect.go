@@ -5,7 +5,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Effect is one action for the shell to perform. Exactly one group of fields is set.
+// Effect is one action that Core asks its caller (Attachment or the simulation) to perform. Exactly
+// one group of fields is set.
 type Effect struct {
 	// Send sends Message to replica Peer in Session. The response must be passed to Core.Reply with
 	// the same ID.

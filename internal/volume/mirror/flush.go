@@ -6,15 +6,16 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file saves one of the two replica round trips of a database log write. A client that has
-// flushed after each of several writes is likely to do so again. Its next write is therefore sent
-// with FUA, and the following flush has nothing left to do. A wrong prediction costs one sync.
+// This file implements flush prediction, which saves one of the two replica round trips of a
+// database log write. A client that has flushed after each of several writes is likely to do so
+// again. Its next write is therefore sent with FUA, and the following flush has nothing left to do.
+// A wrong prediction costs one sync.
 
 // flushState tracks which changes have been flushed.
 type flushState struct {
 	// plain counts the changes sent without FUA, and covered is how many of them are durable on all
-	// in-sync replicas. They start out different, because the previous primary may have left
-	// unflushed changes.
+	// in-sync replicas. plain starts higher than covered, because the previous primary may have
+	// left unflushed changes.
 	plain, covered uint64
 	// changes counts the client's changes since its last flush. streak counts the consecutive
 	// flushes that followed exactly one change.
@@ -46,8 +47,9 @@ func (c *Core) allFlushed() bool {
 		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != outside && (p.role != member || !p.healthy()) })
 }
 
-// trackFlush arranges for a starting client flush to record the changes that it makes durable. It
-// records nothing if a change is in flight, since the flush may not cover that.
+// trackFlush is called when a client flush starts. Once the flush succeeds, all changes sent so far
+// count as durable. If a change is still in flight, the flush may not cover it, and trackFlush does
+// nothing.
 func (c *Core) trackFlush(flush *op) {
 	if slices.ContainsFunc(c.inflight, (*op).needsFlush) && !c.breaks(BreakFlushCoversAll) {
 		return

@@ -40,7 +40,7 @@ func (c *Core) grown(v *argonv1.Volume, to uint64) {
 		cp := p.copy
 		switch {
 		case p.role != syncing:
-		case cp.listedTo < old: // change lists must end on a byte boundary, so start over
+		case cp.listedTo < old: // the partial change bitmap can be extended only at a byte boundary, so list the changes again
 			p.run++
 			c.dropBlocked(p)
 			cp.todo, cp.inFlight, cp.listing, cp.listedTo, cp.total = nil, nil, false, 0, 0

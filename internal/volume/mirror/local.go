@@ -115,8 +115,8 @@ func (l *localLink) finish(m *Message, info wire.Info, err error) {
 
 func (l *localLink) Done() <-chan struct{} { return l.done }
 
-// Close waits for the disk for a limited time only. After that the replica owns the in-flight
-// requests and lets them finish before it starts another session.
+// Close waits up to closeTimeout for in-flight requests. If the disk is still busy, the replica
+// takes over those requests and lets them finish before it starts another session.
 func (l *localLink) Close(clean bool) (free bool) {
 	l.mu.Lock()
 	if !l.closed {
@@ -129,7 +129,8 @@ func (l *localLink) Close(clean bool) (free bool) {
 	go func() {
 		defer close(ended)
 		l.wg.Wait()
-		// If Close fails to mark the replica clean, the next open detects that.
+		// Ignore the error: if the replica was not marked clean, that is detected when it is next
+		// opened.
 		_ = l.session.Close(clean)
 	}()
 	late := time.NewTimer(closeTimeout)

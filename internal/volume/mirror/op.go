@@ -170,7 +170,7 @@ func (c *Core) mustWait(o *op, earlier []*op) bool {
 }
 
 // heldForRollback reports whether o is a client request that must wait for a rollback. Such a
-// request does not take a place in the lock order.
+// request does not block later operations on an overlapping range.
 func (c *Core) heldForRollback(o *op) bool { return o.req != nil && c.rollback.due(c.volume) }
 
 // startBlocked starts the queued operations that can now run. An operation never overtakes an

@@ -19,7 +19,8 @@ const (
 	outside role = iota
 	// A starting replica has been asked to begin a resync.
 	starting
-	// A catching replica is receiving the snapshots that it lacks, but no new writes.
+	// A replica in the catching role is catching up on the snapshots that it lacks. It receives no
+	// new writes yet.
 	catching
 	// A syncing replica is being resynced and receives every new write.
 	syncing
@@ -28,8 +29,8 @@ const (
 	joining
 	// A member is in the in-sync set.
 	member
-	// A leaving replica is still in the recorded set, so nothing is acknowledged without it. A
-	// proposal that removes it is pending or will follow.
+	// A leaving replica is still in the catalog's in-sync set, so no request is acknowledged until
+	// it has been removed there. The proposal that removes it is pending or will follow.
 	leaving
 )
 
@@ -260,8 +261,8 @@ func (c *Core) PeerDown(now time.Duration, id uint32, session uint64, stuck bool
 	})
 }
 
-// abandonBuffers gives up the buffers of a peer's outstanding messages. Reads get new buffers, and
-// client requests are marked as retained.
+// abandonBuffers stops using the buffers of a peer's outstanding messages, which a hung disk may
+// still access. Reads get new buffers, and client requests are marked as retained.
 func (c *Core) abandonBuffers(p *peer) {
 	for _, o := range c.inflight {
 		if o.held&p.bit == 0 {
@@ -308,7 +309,7 @@ func (c *Core) PeerAhead(now time.Duration, id uint32, sealed uint64) []Effect {
 }
 
 // ServerGone tells the core whether a server is known to be down, so that it need not wait for that
-// server's replicas. This is only a hint; no acknowledgment depends on it.
+// server's replicas. This only shortens waits; no acknowledgment depends on it being accurate.
 func (c *Core) ServerGone(now time.Duration, serverID string, gone bool) []Effect {
 	return c.event(now, func() {
 		for _, p := range c.peers {
@@ -383,8 +384,8 @@ func (c *Core) evictMembers() {
 		}
 	}
 	if members == 0 && c.proposed == nil && c.phase == serving && len(c.desiredSet()) == 0 {
-		// The surviving replica failed before the change was committed. Only the leaving replicas
-		// remain, and cancelEvictions has rejected all of them.
+		// The replica that was meant to remain failed before the set change was committed. Only
+		// leaving replicas are left, and cancelEvictions could not restore any of them.
 		for _, p := range c.peers {
 			if p.role == leaving && p.lost && c.inSet(p.id) {
 				members, lostMembers = members+1, lostMembers+1
@@ -428,9 +429,9 @@ func (c *Core) retire() {
 // retired is the reason recorded for a replica that was asked to leave.
 const retired = "retired because enough other replicas are in sync"
 
-// cancelEvictions keeps the leaving replicas in the set, where the record still has them, if none
-// of the remaining ones is healthy. While settling they may differ from the source, so reopen
-// chooses another source instead.
+// cancelEvictions makes the leaving replicas members again if no remaining replica is healthy and
+// the record still lists them as in sync. It does nothing in the settling phase, where they may
+// differ from the source; reopen chooses another source instead.
 func (c *Core) cancelEvictions() {
 	if c.phase == settling || c.proposed != nil || slices.ContainsFunc(c.peers, (*peer).healthy) {
 		return

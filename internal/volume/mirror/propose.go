@@ -9,15 +9,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file proposes changes to the in-sync set, and other facts, to the catalog. Only one proposal
-// is in flight at a time.
+// This file proposes changes to the in-sync set, and other record updates such as resync progress,
+// to the catalog. Only one proposal is in flight at a time.
 
 // tryPropose proposes the in-sync set that the peers' states call for.
 //
-// Before a replica leaves, the remaining replicas are flushed while acknowledgments are held back.
-// One of them may just have lost power without that being detected yet. The flush then fails, and
-// the leaving replica is still in the set with all of its data. After a successful flush, a power
-// loss cannot lose an acknowledged write.
+// Before a replica leaves the set, the remaining replicas are flushed while acknowledgments are
+// held back. This guards against a remaining replica that has just lost power without being
+// detected. In that case the flush fails, and the leaving replica is still in the set with all of
+// its data. After a successful flush, a power loss cannot lose an acknowledged write.
 func (c *Core) tryPropose() {
 	want := c.desiredSet()
 	if c.proposed != nil || c.untouched || len(want) == 0 {
@@ -56,11 +56,11 @@ func (c *Core) hasUpdates() bool {
 	return len(c.recordableFacts()) > 0 || c.take.flushed || c.grow.done || c.rollback.flushed || c.scrub.flushed
 }
 
-// record queues a fact for the next proposal.
+// record queues a resync event for the next proposal.
 func (c *Core) record(f fact) { c.facts = append(c.facts, f) }
 
-// recordableFacts returns the facts that can be recorded now. That a replica has a snapshot can be
-// recorded only once the snapshot itself is ready.
+// recordableFacts returns the queued resync events that can be recorded now. An event that says a
+// replica has a snapshot must wait until the snapshot itself is ready.
 func (c *Core) recordableFacts() []fact {
 	for i, f := range c.facts {
 		s := c.snapshotRecord(f.snapshot)

@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file contains the primary's changes to a volume's record. They are pure functions, which the
-// shell and the simulated catalog run inside a compare-and-swap.
+// This file contains the primary's changes to a volume's record. They are pure functions, which
+// Attachment and the simulated catalog run inside a compare-and-swap.
 
 // Member is a replica in the in-sync set, together with the incarnation recorded for it (rule I7).
 type Member struct {
@@ -49,9 +49,10 @@ type Proposal struct {
 	Release, Clean bool
 }
 
-// FirstGeneration is the generation of a volume's first attachment, so no change has an older
-// stamp. A replica with only the volume's initial content, its base or zeros, therefore equals
-// every other replica before this generation, whenever it is created.
+// FirstGeneration is the generation of a volume's first attachment, so no write has an older
+// generation. A replica that has only the volume's initial content (its base, or zeros) therefore
+// differs from the other replicas only by writes of this generation or later, no matter when it is
+// created.
 const FirstGeneration = 1
 
 // Take assigns the volume to a new primary and increments the epoch. It reports whether the
@@ -93,7 +94,8 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 		case r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
 			changed = true
 			setState(r, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, p.Reasons[r.GetId()], now)
-			// Use the record's value. The replica may have missed the roll behind the proposal's.
+			// Use the record's EqualBefore rather than the proposal's, because the replica may have
+			// missed the flush on which the proposal's value is based.
 			r.EqualBefore, r.CopiedTo, r.CopiedBase = v.GetEqualBefore(), 0, 0
 		}
 	}
@@ -200,8 +202,8 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	}
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == m.ID && r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {
-			// The replica has no stamps for the writes that it missed, so the others must be
-			// resynced from the last generation in which they equaled it.
+			// The promoted replica has no record of the writes that it missed, so the other
+			// replicas must be resynced from the last generation in which they were equal to it.
 			v.EqualBefore = min(v.GetEqualBefore(), r.GetEqualBefore())
 		}
 	}

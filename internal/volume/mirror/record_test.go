@@ -63,7 +63,7 @@ func TestApply(t *testing.T) {
 		t.Errorf("replica 3 should have entered in incarnation 8: %v", s)
 	}
 
-	// I3, I4: a former primary cannot change the set.
+	// A former primary cannot change the in-sync set (invariants I3 and I4).
 	p.Epoch = 4
 	if err := Apply(taken(), p, now); !errors.Is(err, volume.ErrDeposed) {
 		t.Errorf("a proposal of an older epoch: %v, want volume.ErrDeposed", err)
@@ -94,7 +94,8 @@ func TestPromote(t *testing.T) {
 	}
 }
 
-// A leaving replica inherits the volume's EqualBefore, and never a later one than was true for it.
+// A replica that leaves the in-sync set inherits the volume's EqualBefore. It must never get a
+// later generation than the one up to which it was known to be equal.
 func TestEqualBefore(t *testing.T) {
 	now := time.Unix(9, 0)
 	v := testVolume(inSyncState, inSyncState, inSyncState, behindState)
@@ -140,7 +141,8 @@ func TestEqualBefore(t *testing.T) {
 	want("replica 3 was promoted", 46, 41, 41, 41, 41, 3)
 }
 
-// Resync facts and snapshot results are recorded idempotently, and only where they still apply.
+// Resync progress and snapshot results are recorded idempotently, and only if they still apply to
+// the current record.
 func TestApplyUpdates(t *testing.T) {
 	now := time.Unix(9, 0)
 	ready, creating := argonv1.SnapshotState_SNAPSHOT_STATE_READY, argonv1.SnapshotState_SNAPSHOT_STATE_CREATING

@@ -22,22 +22,23 @@ type Remote struct {
 	pinger idlePinger
 }
 
-// ExtraConnsFor returns Remote.ExtraConns for the given number of CPU cores. One core encrypts one
-// connection, at about 10 Gbit/s.
+// ExtraConnsFor returns the value of Remote.ExtraConns for the given number of CPU cores. Extra
+// connections help because each connection is encrypted by one core, at about 10 Gbit/s.
 func ExtraConnsFor(cores int) int { return min(max(1, cores/2), 8) }
 
 const (
-	// Messages of at least bulkThreshold bytes avoid the first connection, where flushes and small
-	// writes would queue behind them. Another connection is opened when each has saturatedBytes in
-	// flight.
+	// Messages of at least bulkThreshold bytes use the additional connections, so that flushes and
+	// small writes on the first connection do not queue behind them. Another connection is opened
+	// when even the least loaded one has saturatedBytes in flight.
 	bulkThreshold, saturatedBytes = 64 << 10, 2 << 20
 	// joinPause is the delay after a failure to open an additional connection.
 	joinPause = 10 * time.Second
 )
 
-// remoteLink is a Link to a replica on another server. A message may use any of its connections,
-// because a replica executes messages in any order and the core never has two in flight whose order
-// matters (I6). If one connection breaks, the link breaks.
+// remoteLink is a Link to a replica on another server. A message may use any of the link's
+// connections. This is safe because a replica executes messages in any order, and the core never
+// has two messages in flight whose order matters (invariant I6). If one connection breaks, the
+// whole link breaks.
 type remoteLink struct {
 	remote   *Remote
 	greeting wire.Greeting

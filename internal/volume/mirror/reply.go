@@ -78,9 +78,10 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 	case p.resyncing() || p.role == joining && !p.caughtUp:
 		c.failResync(p, err)
 	case errors.Is(err, volume.ErrDeposed):
-		// The shell detects this and calls Deposed.
+		// The Attachment that drives the core detects this and calls Deposed.
 	case out == wire.NoSnapshot:
-		// The snapshot was deleted, which the requester sees in the record.
+		// The snapshot was deleted. The code that submitted the op learns that from the volume's
+		// record.
 		o.pending, o.missing = o.pending&^p.bit, true
 	case out == wire.Damaged && o.verb == wire.Revert && !c.otherHealthy(p):
 		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)

@@ -11,16 +11,17 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file resyncs replicas that are behind (I5). The steps are:
+// This file resyncs replicas that are behind (invariant I5). The resync base is the generation from
+// which a replica's data can differ from the source. The steps are:
 //
 //	BeginSync   the replica is marked as untrusted; if it has no resync base,
 //	            it is emptied
 //	catching    for each snapshot that the replica lacks, oldest first, the
-//	            changes up to that snapshot are copied from it; the replica is
+//	            changes up to that snapshot are copied; the replica is then
 //	            flushed and takes the snapshot. It receives no new writes
 //	syncing     the replica receives every new write; source and replica both
-//	            report the regions written since the base; those are copied,
-//	            each under its lock, so that copies and writes are not reordered
+//	            report the regions written since the base; each such region is
+//	            copied under its lock, so that copies and writes are not reordered
 //	joining     no write is acknowledged without the replica; earlier requests
 //	            complete
 //	EndSync     the replica is flushed and marked good
@@ -35,8 +36,9 @@ type resyncState struct {
 	have map[uint32]bool
 	// view is the snapshot being copied, or nil for the live volume.
 	view *argonv1.Snapshot
-	// Data written in generation base or later can differ. Before offset resumeTo, only data
-	// written in resumeBase or later can differ. A base of 0 means that everything can differ.
+	// base is the oldest generation whose writes can differ between the replica and the source. A
+	// base of 0 means that everything can differ. An earlier, partial resync has copied the data
+	// before offset resumeTo, where only writes of generation resumeBase or later can differ.
 	base, resumeBase uint64
 	resumeTo         int64
 	emptied          bool // the replica holds only what this resync has written
@@ -47,7 +49,7 @@ type resyncState struct {
 	listedTo int64 // first offset that todo does not cover yet
 	mark     uint64
 
-	cursor  int64 // no grain before this offset remains to be started
+	cursor  int64 // all grains before this offset have been started or need no copy
 	chunks  int   // chunks in flight
 	pauseTo time.Duration
 	done    int64
@@ -58,8 +60,8 @@ type resyncState struct {
 	ending bool
 }
 
-// startBase returns the base for BeginSync. The replica is emptied only if it lacks even the data
-// of an earlier partial resync.
+// startBase returns the base generation to send with BeginSync. A result of 0 empties the replica,
+// and is returned only if the replica has neither a base nor data from an earlier partial resync.
 func (cp *resyncState) startBase() uint64 { return cmp.Or(cp.resumeBase, cp.base) }
 
 // resyncing reports whether the replica is being resynced.
@@ -82,9 +84,9 @@ func (c *Core) tryResync() {
 	}
 }
 
-// mayResync reports whether a replica's resync should start. The outcome of an earlier resync must
-// be recorded first. If this resync empties the replica, the next primary detects that from the
-// base, and so must not start from a later one.
+// mayResync reports whether a replica's resync should start. The outcome of the replica's previous
+// resync must be in the catalog first. If this resync empties the replica, the next primary detects
+// that from the base generation, so it must not start from a later base.
 func (c *Core) mayResync(p *peer) bool {
 	return p.role == outside && p.behind && p.session != 0 && !p.closing && p.outstanding == 0 && c.now >= p.nextCopy &&
 		!c.inSet(p.id) && !c.grow.active && !slices.ContainsFunc(c.facts, func(f fact) bool { return f.about(p.id) })
@@ -170,8 +172,9 @@ func (c *Core) copySize(p *peer) int64 {
 	return c.cfg.Size
 }
 
-// snapshotTaken moves syncing replicas back to catching up with the new snapshot. At this instant
-// they differ from it exactly in the grains still to be copied.
+// snapshotTaken moves replicas in the syncing role back to the catching role, to copy the new
+// snapshot. At this instant, each such replica differs from the snapshot exactly in the grains that
+// are still to be copied.
 func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 	for _, p := range c.peers {
 		if p.role != syncing {
@@ -246,7 +249,8 @@ func (c *Core) listed(o *op, source []byte) {
 	cp.listing, cp.listedTo = false, o.off+o.len
 }
 
-// pump keeps the allowed number of chunks in flight.
+// advanceCopy drives the copy phase of a resync. It fetches the change list, keeps the allowed
+// number of chunks in flight, and starts the next step when all have been copied.
 func (c *Core) pump(p *peer) {
 	cp := p.copy
 	if cp.ending {
@@ -304,7 +308,7 @@ func (c *Core) copyChunk(p *peer, off, n int64) {
 	setBit(cp.inFlight, off/c.cfg.Grain)
 	o := &op{verb: wire.ReadVerified, target: p, off: off, len: n, data: make([]byte, n), lock: exclusive, read: c.chunkRead}
 	if n < c.cfg.Grain {
-		o.verb = wire.Read // a partial last region: a replica that has already grown has more of it
+		o.verb = wire.Read // the last region is partial, and is longer on a replica that has already been resized
 	}
 	if cp.view != nil {
 		// A snapshot is immutable and the target receives no writes, so no lock is needed. The
@@ -337,8 +341,8 @@ func (c *Core) chunkRead(o *op) {
 	c.send(o, p)
 }
 
-// dropped finishes a resync read and returns true if the resync has ended or the read failed. A
-// failed read also ends the resync.
+// finishIfAborted finishes a resync read and returns true if the resync has ended or the read
+// failed. A failed read also ends the resync.
 func (c *Core) dropped(o *op) bool {
 	if o.current() && o.err == nil {
 		return false
@@ -394,9 +398,9 @@ func (c *Core) snapshotCopied(o *op) {
 	c.nextPhase(p)
 }
 
-// resyncProgress returns the progress that is certain once the replica has been flushed: before the
-// returned offset, it equals the source except for writes in the returned generation or later. ok
-// is false if there is no progress worth recording.
+// resyncProgress returns the progress that can be recorded once the replica has been flushed. Up to
+// offset f.to, the replica then equals the source, except for writes of generation f.base or later.
+// ok is false if there is no progress worth recording.
 func (c *Core) resyncProgress(p *peer, generation uint64) (f fact, ok bool) {
 	cp := p.copy
 	if p.role != catching && p.role != syncing || cp.listing || cp.listedTo < c.copySize(p) {

@@ -9,10 +9,12 @@ import (
 )
 
 // clock tracks the volume's generation on this primary. Replicas stamp each write with the
-// generation that the primary sends, and make the stamp durable before the data. In a roll, the
-// primary advances to the next generation, waits until all in-sync replicas have acknowledged every
-// write of earlier generations, and flushes them. From then on, any data that can differ between
-// two of them, even after a crash, is stamped with the new generation or a later one.
+// generation that the primary sends, and make the stamp durable before the data.
+//
+// In a roll, the primary advances to the next generation, waits until all in-sync replicas have
+// acknowledged every write of earlier generations, and flushes the replicas. From then on, any data
+// that can differ between two in-sync replicas, even after a crash, is stamped with the new
+// generation or a later one.
 type clock struct {
 	generation uint64
 	// used is set if a roll is worthwhile, because a write was stamped with this generation or a
@@ -20,15 +22,15 @@ type clock struct {
 	used bool
 	// last is the start time of the last roll.
 	last time.Duration
-	// rollingTo is the target generation of the roll in progress, or 0. The roll waits for the
-	// changes up to mark, and then for flush.
+	// rollingTo is the target generation of the roll in progress, or 0. The roll first waits for
+	// all modifying ops with IDs up to mark, and then for the op in flush.
 	rollingTo uint64
 	mark      uint64
 	flush     *op
 	// reached holds the progress of each resync when the flush started.
 	reached map[*peer]resyncCheckpoint
-	// equalBefore is the newest generation before which all replicas are equal and flushed.
-	// recorded is its value in the catalog.
+	// equalBefore is the newest generation such that all earlier writes are identical and flushed
+	// on all replicas. recorded is the value of equalBefore in the catalog.
 	equalBefore, recorded uint64
 }
 
@@ -70,7 +72,8 @@ func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {
 	k.generation = max(k.generation, v.GetGeneration())
 	k.recorded = max(k.recorded, p.EqualBefore)
 	if p.Generation == 0 {
-		// A replica that joins is equal from now on. Roll soon to record that.
+		// A replica that has just joined the set now equals the others. Roll soon, so that the
+		// catalog records this.
 		k.used = k.used || !sameSet(c.set, p.InSync)
 		return
 	}

@@ -22,7 +22,7 @@ type runner struct {
 	done   chan struct{}
 	hangup chan uint64 // receives the session to close
 	clean  bool        // set before cancel
-	stuck  bool        // its last session left buffers in use; set before done
+	stuck  bool        // the last session left buffers in use; set before done is closed
 
 	// Guarded by a.mu.
 	link    Link

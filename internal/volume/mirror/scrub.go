@@ -31,8 +31,8 @@ type scrubState struct {
 	left  []*argonv1.Snapshot
 	known bool
 	// todo and data are bitmaps with one bit per grain, valid up to listedTo. todo marks the grains
-	// of a snapshot that must be compared. data marks the grains in which any member has data.
-	// Holes cost no reads.
+	// of a snapshot that must be compared. data marks the grains in which any member has data. The
+	// other grains are holes, which can be compared without disk reads.
 	todo, data []byte
 	listedTo   int64
 
@@ -47,9 +47,9 @@ type scrubState struct {
 }
 
 const (
-	// scrubBatch is the number of regions that are compared at once, and holeBatch is the same for
-	// holes. holeBatch is not larger because a hole may be filled in the meantime, and writes wait
-	// for the regions being compared.
+	// scrubBatch is the number of data regions that are compared at once, and holeBatch is the
+	// number of hole regions. holeBatch is kept moderate because a hole may have been filled since
+	// it was listed, and writes wait for the regions being compared.
 	scrubBatch, holeBatch = 4, 32
 	// scrubList is the number of regions covered by one allocation query.
 	scrubList = 1 << 12
@@ -138,9 +138,10 @@ func (c *Core) nextScrubView() bool {
 }
 
 // listScrub queries all members for the next part of their allocation maps. For a snapshot, it also
-// queries the regions written between it and its successor. The other regions share blocks with the
-// successor and have already been compared. Every member is queried, because each has its own
-// stamps and therefore its own blocks.
+// queries the regions written between that snapshot and its successor, which is the next newer
+// snapshot or the live volume. The other regions share blocks with the successor and have already
+// been compared. Every member is queried, because each has its own stamps and therefore its own
+// blocks.
 func (c *Core) listScrub(size int64) {
 	s := &c.scrub
 	if s.view == nil {
@@ -167,8 +168,8 @@ func (c *Core) listOp(snapshot uint32, since uint64, off, n int64, then func(*op
 	return o
 }
 
-// scrubListed continues the scrub with the lists of changed and allocated regions. A nil changed
-// means all regions.
+// scrubListed continues the scrub with the lists of changed and allocated regions. If changed is
+// nil, all regions count as changed.
 func (c *Core) scrubListed(changed, data *op) {
 	s := &c.scrub
 	s.busy = false
@@ -219,7 +220,7 @@ func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 	return o
 }
 
-// summed evaluates the checksums of a batch.
+// compareSums compares the members' checksums for a batch and starts any repairs.
 func (c *Core) summed(o *op) {
 	s := &c.scrub
 	s.busy = false
@@ -289,7 +290,7 @@ func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f scrubVerdict) {
 	damaged := slices.ContainsFunc(sortedIDs(sums), func(id uint32) bool { return sums[id].State == wire.SumDiffers })
 	switch {
 	case !differs && (!damaged || len(sums) > 1):
-		return nil, nil, equal // Replicas that agree outweigh one replica's recorded checksum.
+		return nil, nil, equal // If all replicas agree, trust their data even if one replica's recorded checksum differs.
 	case !known:
 		return nil, nil, scrubUnresolved
 	}
@@ -313,8 +314,8 @@ func sortedIDs(sums map[uint32]wire.Sum) []uint32 {
 }
 
 // repair copies a region from a good replica to the bad ones. The region is locked from the read to
-// the write, unless it belongs to a snapshot. If it was written before the lock was taken, the good
-// replica is still good.
+// the write, unless it belongs to a snapshot. A client write to the region before the lock is taken
+// is harmless, because the good replica stays good.
 func (c *Core) repair(off, n int64, good, bad []uint32) {
 	view := c.scrub.view
 	o := &op{verb: wire.ReadVerified, lock: exclusive, off: off, len: n, data: make([]byte, n), optional: true}

@@ -13,11 +13,12 @@ import (
 // heuristic.
 
 const (
-	// lateFactor is how many times longer than the fastest member a response must take to count as
-	// late.
+	// A response counts as late only if it takes lateFactor times as long as the fastest member's
+	// response.
 	lateFactor = 10
-	// busyThroughput is the rate in bytes per second from which a replica counts as busy and not
-	// slow. A deep queue on a narrow link makes every response late.
+	// busyThroughput is the write rate, in bytes per second, at or above which a late replica
+	// counts as busy rather than slow. A deep queue on a low-bandwidth link makes every response
+	// late.
 	busyThroughput = 4 << 20
 	// maxBackoffDoublings limits how often a slow replica's backoff is doubled.
 	maxBackoffDoublings = 6
@@ -41,8 +42,9 @@ func (l *lag) reset(now time.Duration) {
 	*l = lag{from: now, until: now, strikes: l.strikes, backoffUntil: l.backoffUntil}
 }
 
-// recordLatency records that a member has completed a user's write or flush. A timely write proves
-// little, because it only reached the page cache. A timely flush or FUA write ends the run.
+// recordLatency records that a member has completed a user's write or flush. A timely flush or FUA
+// write ends the member's run of late responses. A timely plain write does not, because it only had
+// to reach the page cache.
 func (c *Core) recordLatency(o *op, p *peer) {
 	if o.req == nil || p.role != member {
 		return

@@ -9,7 +9,7 @@ import (
 )
 
 // TestSlowReplica checks that a replica is dropped if it repeatedly delays requests, but not if it
-// stalls once or together with the other.
+// stalls only occasionally or if the other replica is slow too.
 func TestSlowReplica(t *testing.T) {
 	const ms = time.Millisecond
 	for name, tt := range map[string]struct {
@@ -38,7 +38,8 @@ func TestSlowReplica(t *testing.T) {
 	}
 }
 
-// TestBusyReplica checks that a replica that is late because of high throughput stays in the set.
+// TestBusyReplica checks that a replica whose responses are late because of high throughput stays
+// in the in-sync set.
 func TestBusyReplica(t *testing.T) {
 	c := servingCore(t, testVolume(inSyncState, inSyncState))
 	c.cfg.Size = 4 << 20
@@ -51,8 +52,8 @@ func TestBusyReplica(t *testing.T) {
 	}
 }
 
-// TestIdle checks that the core is idle, which allows infrequent ticks, only while nothing is
-// waiting for a tick.
+// TestIdle checks that the core reports itself idle only while nothing is waiting for a tick. An
+// idle core is ticked less often.
 func TestIdle(t *testing.T) {
 	for name, step := range map[string]func(*Core){
 		"a request":      func(c *Core) { c.Submit(0, &volume.Request{Op: volume.OpFlush}) },

@@ -26,7 +26,8 @@ type Store struct {
 	Connect func(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error)
 	Catalog Catalog
 	View    View
-	// Servers returns the number of servers in the cluster. Nil means a small cluster.
+	// Servers returns the number of servers in the cluster, which determines the generation roll
+	// interval. If Servers is nil, the default interval is used.
 	Servers func() int
 	// Group synchronizes the volumes of a machine that are snapshotted together.
 	Group Group
@@ -126,9 +127,9 @@ func (s *Store) Flatten(ctx context.Context, volumeID string, replicaID uint32) 
 	return r.Flatten(ctx)
 }
 
-// rollIntervalPerServer is the time that each server adds to the interval between generation rolls.
-// Each roll is a catalog write. With twenty active volumes per server, the whole cluster makes 200
-// per second.
+// rollIntervalPerServer is the time that each server in the cluster adds to the interval at which a
+// volume rolls over to a new generation. Each roll is a catalog write. With 20 active volumes per
+// server, this limits the whole cluster to 200 such writes per second.
 const rollIntervalPerServer = 100 * time.Millisecond
 
 // RollEvery returns how long a volume uses one generation in a cluster of the given size
@@ -190,8 +191,8 @@ func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 	})
 }
 
-// dialLocal opens a link to a local replica. If its disk hangs, ctx ends the wait. A session that
-// is created after that stays unused until the next one replaces it.
+// dialLocal opens a link to a local replica. If the replica's disk hangs, dialLocal returns when
+// ctx is done. A session that opens after that stays unused until the next session replaces it.
 func (s *Store) dialLocal(ctx context.Context, volumeID string, replicaID uint32, epoch uint64) (Link, wire.Info, error) {
 	r, err := s.Replicas.Get(volumeID, replicaID)
 	if err != nil {

@@ -25,7 +25,8 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// TestRolls checks that the total rate of generation rolls does not grow with a large cluster.
+// TestRolls checks that the roll interval grows with the size of a large cluster, so that the
+// cluster-wide rate of generation rolls stays constant.
 func TestRolls(t *testing.T) {
 	for servers, want := range map[int]time.Duration{0: 30 * time.Second, 300: 30 * time.Second, 5000: 500 * time.Second} {
 		if got := mirror.RollEvery(servers); got != want {

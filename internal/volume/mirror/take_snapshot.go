@@ -27,7 +27,7 @@ import (
 type snapshotProgress struct {
 	snapshot   *argonv1.Snapshot
 	prepared   bool
-	rolling    bool // rolling is set while the snapshot's generation is proposed.
+	rolling    bool // rolling is set while the proposal for the snapshot's generation is pending.
 	generation uint64
 	atBarrier  bool // atBarrier is set while waiting for the other volumes of the group.
 	pauseOp    *op  // pauseOp is the op that pauses writes during that wait, or nil.
@@ -131,8 +131,9 @@ func (c *Core) awaitGroup(where string) {
 	c.emit(Effect{Meet: &Rendezvous{Snapshot: s.GetId(), Name: s.GetGroup() + "/" + where, Size: int(s.GetGroupSize())}})
 }
 
-// Met reports to the core that all volumes of the snapshot's group have reached the barrier. If err
-// is not nil, they will not, and the snapshot is retried later.
+// Met tells the core the result of a barrier wait. A nil err means that all volumes of the
+// snapshot's group have reached the barrier. Otherwise the wait has failed, and the snapshot is
+// retried later.
 func (c *Core) Met(now time.Duration, snapshot uint32, err error) []Effect {
 	return c.event(now, func() {
 		t := &c.take
@@ -157,7 +158,8 @@ func (c *Core) Met(now time.Duration, snapshot uint32, err error) []Effect {
 	})
 }
 
-// snapshotMade continues after every in-sync replica has started a new layer.
+// onSnapshotLayersCreated continues the snapshot after every in-sync replica has started a new
+// layer.
 func (c *Core) snapshotMade(*op) {
 	t := &c.take
 	if t.refused {

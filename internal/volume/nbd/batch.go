@@ -10,27 +10,30 @@ import (
 
 // This file spreads small reads across CPUs. A single small read costs less than waking a
 // goroutine, so reads that arrive together form a batch whose replies are sent with one system
-// call. The reader hands a batch to a helper only when it falls behind.
+// call. The connection's reader goroutine hands a batch to a helper goroutine only when it falls
+// behind.
 
 const (
 	// maxBatch is the maximum number of reads in a batch.
 	maxBatch = 8
-	// backlog is the number of buffered requests at which the reader counts as behind, however fast
-	// each one is.
+	// backlog is the number of buffered requests at which the reader always counts as behind, even
+	// if each request is fast.
 	backlog = 4 * maxBatch
 	// maxHelpers is the maximum number of helpers per connection.
 	maxHelpers = 8
 )
 
-// worker is the reader or a helper. It lets the device do I/O on its goroutine. If a disk blocks
-// that goroutine, a new one takes over.
+// worker is the connection's reader or one of its helpers. The device may do I/O inline on the
+// goroutine that owns the worker. If a disk blocks that goroutine, a new goroutine becomes the
+// owner.
 type worker struct {
 	conn    *conn
 	owner   *readowner.Watchdog
 	pending []*request // rest of the batch; accessed only by the current owner
 }
 
-// submit starts a request and reports whether the calling goroutine is still the owner.
+// submit starts a request and reports whether the calling goroutine still owns the worker. If
+// inline is true, the device may do the I/O on the calling goroutine.
 func (w *worker) submit(r *request, lend bool) (kept bool) {
 	r.dev.Inline = lend && !w.owner.Stuck()
 	mark := w.owner.Begin()
@@ -38,8 +41,8 @@ func (w *worker) submit(r *request, lend bool) (kept bool) {
 	return w.owner.End(mark)
 }
 
-// finish submits the rest of the batch and reports whether the calling goroutine is still the
-// owner.
+// finish submits the rest of the batch and reports whether the calling goroutine still owns the
+// worker.
 func (w *worker) finish() (kept bool) {
 	w.conn.gather()
 	for len(w.pending) > 0 {
@@ -95,9 +98,10 @@ func (c *conn) serveBatch(first proto.Request) (kept bool) {
 	return c.reader.finish()
 }
 
-// behind reports whether the reader should keep reading instead of executing the given number of
-// reads itself. If earlier reads are still in flight, reads are going to the disk, and starting one
-// takes several times as long as copying one from memory.
+// behind reports whether the reader has fallen behind, and should hand a batch with the given
+// number of reads to a helper. The threshold is lower while earlier reads are still in flight. That
+// indicates that reads are going to the disk, and starting a disk read takes several times as long
+// as copying cached data.
 func (c *conn) behind(reads int) bool {
 	waiting := c.r.Buffered() / proto.RequestSize
 	c.mu.Lock()

@@ -53,7 +53,8 @@ func (s session) check(h proto.Request, size int64) proto.Errno {
 	case proto.CmdTrim:
 		return checkRange(h, size, proto.EINVAL)
 	case proto.CmdWriteZeroes:
-		// Zeroing is fast because no data is sent to the replicas, unless they must allocate space.
+		// Zeroing is fast because no data is sent to the replicas. With NO_HOLE the replicas must
+		// allocate space, so fast zeroing is not possible.
 		if h.Flags&proto.CmdFlagFastZero != 0 && h.Flags&proto.CmdFlagNoHole != 0 {
 			return proto.ENOTSUP
 		}

@@ -25,9 +25,10 @@ const (
 	readAhead = 64 << 10
 )
 
-// conn is one client connection. It has a writer and one reader at a time. The device may do I/O on
-// the reader's goroutine, and a new reader takes over if a disk blocks it. When the reader falls
-// behind, helpers take reads from it.
+// conn is one client connection. It has one writer goroutine and, at any time, one reader
+// goroutine. The device may do I/O on the reader's goroutine; if a disk blocks that goroutine, a
+// new reader takes over. When the reader falls behind, helper goroutines execute some of its read
+// requests.
 type conn struct {
 	server  *Server
 	id      uint64
@@ -66,8 +67,8 @@ type request struct {
 	cmd    proto.Command
 	cookie uint64
 	buf    *[]byte // nil if it has no data
-	// submitted is when the request was passed to the device. It is zero if it was not, or if
-	// latency is not measured.
+	// submitted is when the request was passed to the device. It is zero if the request was not
+	// submitted or latency is not measured.
 	submitted time.Time
 	err       error // error from the device
 	errno     proto.Errno
@@ -118,8 +119,8 @@ func (c *conn) transmit() error {
 	var wg sync.WaitGroup
 	wg.Go(c.write)
 	ended := make(chan error, 1)
-	// Workers are not waited for, because a disk may block one forever. The writer waits for all
-	// their requests instead.
+	// Do not wait for the worker goroutines, because a disk may block one forever. Instead, the
+	// writer waits until all their requests have completed.
 	read := func() {
 		if err := c.read(); !errors.Is(err, errReaderReplaced) {
 			ended <- err
@@ -205,8 +206,8 @@ func (c *conn) read() error {
 	return errReaderReplaced
 }
 
-// accept reads the rest of a request and returns it if it must be submitted to the device. It
-// handles all other requests itself. After an error, no more requests can be read.
+// accept reads the rest of a request. It returns the request if the caller must submit it to the
+// device, and otherwise handles it and returns nil. After an error, no more requests can be read.
 func (c *conn) accept(h proto.Request) (*request, error) {
 	errno := c.session.check(h, c.device.Size())
 	size := 0

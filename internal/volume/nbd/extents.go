@@ -9,11 +9,11 @@ import (
 // Extents is implemented by a device that knows which ranges are unallocated. It lets clients that
 // copy a volume skip its holes (NBD_CMD_BLOCK_STATUS).
 type Extents interface {
-	// Extents describes a range from its start. It calls found for consecutive extents until found
-	// returns false or nothing more is known. n is the extent's length in bytes, a multiple of
-	// volume.SectorSize. The last extent may extend past the range but not past the device. hole
-	// means that the extent uses no space in the store, and zero that it reads as zeros. Reporting
-	// neither is always correct.
+	// Extents reports the allocation of a range, starting at off. It calls found for consecutive
+	// extents until found returns false or the device knows no more extents. n is the extent's
+	// length in bytes, a multiple of volume.SectorSize. The last extent may extend past the range
+	// but not past the device. hole means that the extent uses no space in the store, and zero
+	// means that it reads as zeros. It is always correct to report both as false.
 	//
 	// An extent reported as zero must have read as zeros at some instant during the call, taking
 	// all previously acknowledged writes into account. Extents is called concurrently and must not
@@ -45,8 +45,8 @@ func newStatusReply(b []byte, length int64, one bool) *statusReply {
 	return &statusReply{b: binary.BigEndian.AppendUint32(b, allocationID), left: length, one: one}
 }
 
-// add appends an extent and reports whether another may follow. Only the last extent may extend
-// past the requested range, and with REQ_ONE not even that one.
+// add appends an extent and reports whether another may follow. The last extent may extend past the
+// requested range, unless the client set REQ_ONE.
 func (a *statusReply) add(n int64, hole, zero bool) bool {
 	var flags uint32
 	if hole {

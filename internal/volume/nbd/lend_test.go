@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// blockingDevice simulates a hung disk that blocks the submitting goroutine of each request at
-// offset 0, while another replica completes the request.
+// blockingDevice simulates a hung disk. An inline request at offset 0 completes, as if another
+// replica had served it, but the goroutine that submitted it stays blocked.
 type blockingDevice struct {
 	volume.Device
 	until   <-chan struct{}
@@ -30,7 +30,8 @@ func (d blockingDevice) Submit(r *volume.Request) {
 	}
 }
 
-// A disk that blocks the reader does not delay later requests, gathered replies or server shutdown.
+// TestDiskBlocksReader checks that a disk that blocks the reader goroutine does not delay later
+// requests, batched replies or server shutdown.
 func TestDiskBlocksReader(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Disable helpers.
 	var kept atomic.Int32
@@ -80,8 +81,8 @@ func burst(t *testing.T, path string, cmd proto.Command, requests int) {
 	}
 }
 
-// A burst of reads is spread across CPUs. A disk that blocks each worker does not delay the other
-// reads in their batches.
+// TestDiskBlocksHelpers checks that a burst of reads is spread across CPUs, and that the remaining
+// reads of each batch complete even if a disk blocks every worker.
 func TestDiskBlocksHelpers(t *testing.T) {
 	const cores = 3
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(cores))

@@ -87,7 +87,7 @@ func pattern(n int, first byte) []byte {
 	return b
 }
 
-// dialects lists all ways to connect.
+// clientModes lists the combinations of handshake and reply type that a client can use.
 var dialects = map[string]nbdclient.Options{
 	"structured replies": {Export: "disk"},
 	"default export":     {},
@@ -399,9 +399,9 @@ func TestSlowClient(t *testing.T) {
 	if _, err := c.WriteAt(want, 0); err != nil {
 		t.Fatal(err)
 	}
-	// The first completed call is not received, so the client stops reading. Send the first
-	// requests one at a time, as far as that is possible without seeing replies, and the rest in a
-	// burst.
+	// Nothing receives from done yet, so the client blocks on the first completed call and stops
+	// reading replies. Space out the first requests so that the server handles them one at a time,
+	// and send the rest in a burst.
 	done := make(chan *nbdclient.Call)
 	for i := range reads {
 		c.Go(&nbdclient.Call{Command: proto.CmdRead, Data: make([]byte, size), Done: done})
@@ -543,7 +543,7 @@ func TestHangUpWithRequestsInFlight(t *testing.T) {
 }
 
 // TestSuccessorWaitsForTheDead kills a client whose socket still holds writes that the server has
-// not read. Those writes must never be applied after the writes of its successor.
+// not read. Those writes must never be applied after the writes of a client that connects later.
 func TestSuccessorWaitsForTheDead(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serve(t, d)
@@ -609,7 +609,8 @@ func TestGarbageHarmsOnlyItsSender(t *testing.T) {
 	}
 }
 
-// A handed-off connection belongs to the caller alone and is ready for requests.
+// TestHand checks that the raw connection that DialFile returns is ready for requests, and that
+// nothing else reads from it.
 func TestHand(t *testing.T) {
 	path, _ := serve(t, memDevice(t))
 	conn, size, flags, err := nbdclient.DialFile(t.Context(), path, nbdclient.Options{Simple: true})

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// This file sends replies, either directly from the completing goroutine or through the writer.
+// This file sends replies, either directly from the goroutine that completes a request or through
+// the connection's writer goroutine.
 
 // complete sends the request's reply or queues it for the writer. It is the Done callback of the
 // device request.
@@ -127,15 +128,17 @@ func (r *request) suppressReply() bool {
 	return r.conn.server.opts.HangUp && errors.Is(r.err, volume.ErrClosed)
 }
 
-// directReplyLimit is the maximum number of in-flight requests at which the completing goroutine
-// writes a reply itself, which avoids waking the writer. With more, it is cheaper to let the writer
-// batch them.
+// directReplyLimit is the maximum number of in-flight requests at which the goroutine that
+// completes a request also writes its reply, which avoids waking the writer. Above the limit, it is
+// cheaper to let the writer batch the replies.
 const directReplyLimit = 3
 
 // maxDirectBytes is the maximum payload of a direct write.
 const maxDirectBytes = 64 << 10
 
-// takeSmall dequeues the ready replies, unless they must be left to the writer.
+// takeSmall dequeues the ready replies for a direct write. ok is false if the writer must send them
+// instead: they exceed maxDirectBytes, an earlier reply is partly written, or a reply must be
+// suppressed.
 func (c *conn) takeSmall(into []*request) (ready []*request, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

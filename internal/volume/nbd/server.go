@@ -49,7 +49,8 @@ type Options struct {
 	// ObserveLatency is called with the device latency of each request. It may be called from any
 	// goroutine and must not block. May be nil.
 	ObserveLatency func(op volume.Op, d time.Duration)
-	// ObserveWrite is called with the size of each write, under the same rules. May be nil.
+	// ObserveWrite is called with the size in bytes of each write. It may be called from any
+	// goroutine and must not block. May be nil.
 	ObserveWrite func(bytes uint64)
 	Log          *slog.Logger
 }
@@ -194,9 +195,9 @@ func (s *Server) remove(c *conn) {
 }
 
 // awaitStaleConns waits until every earlier connection whose client has disconnected has completed
-// all of its requests. The new client may be the successor of a killed one, or the same one
-// reconnecting, so writes that remain on the old connection must not overwrite newer ones. It
-// reports whether the server is still running.
+// all of its requests. The new client may replace a killed client or be the same client
+// reconnecting, and writes left on the old connection must not overwrite its newer writes.
+// awaitStaleConns reports whether the server is still running.
 func (s *Server) awaitStaleConns(c *conn) bool {
 	for _, gone := range s.disconnectedBefore(c.id) {
 		select {
@@ -239,5 +240,5 @@ func hungUp(nc net.Conn) bool {
 		n, err := unix.Poll(fds, 0)
 		hup = err == nil && n == 1 && fds[0].Revents&(unix.POLLHUP|unix.POLLERR) != 0
 	})
-	return hup || err != nil // An error means that the server closed the connection, which is still finishing.
+	return hup || err != nil // An error means that the server has closed the connection but is still finishing its requests.
 }

@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// stuckAfter is how long the read owner may block on the disk before another worker takes over. The
-// handover happens within twice this time.
+// stuckAfter is how long the connection's reader goroutine may block on the disk before another
+// worker becomes the reader. The handover happens within twice this time.
 const stuckAfter = 100 * time.Millisecond
 
-// Watchdog monitors the worker that owns reading from a connection while it runs an operation that
-// is not expected to block on the disk. If the operation does block, another worker must take over
-// reading. Only the current owner may call Begin.
+// Watchdog monitors the worker that reads requests from a connection (the owner) while that worker
+// runs an operation that is not expected to block on the disk. If the operation does block, another
+// worker must become the owner. Only the current owner may call Begin.
 type Watchdog struct {
-	lost  func() // hands read ownership to another worker
+	lost  func() // makes another worker the connection's reader
 	timer *time.Timer
 
 	step     atomic.Uint64 // odd while an operation is in progress
@@ -27,7 +27,8 @@ type Watchdog struct {
 	seen     uint64 // value of step at the last check
 }
 
-// New returns a Watchdog. lost is called from another goroutine when a worker loses read ownership.
+// New returns a Watchdog. lost is called from another goroutine when the owner has blocked for too
+// long and must be replaced.
 func New(lost func()) *Watchdog {
 	t := &Watchdog{lost: lost}
 	// The callback uses t.timer, so it must not fire before the assignment.
@@ -42,7 +43,8 @@ func (t *Watchdog) Begin() (mark uint64) {
 	return mark
 }
 
-// End marks the end of an operation and reports whether the worker still owns reading.
+// End marks the end of an operation and reports whether the worker is still the connection's
+// reader.
 func (t *Watchdog) End(mark uint64) (kept bool) {
 	if kept = t.step.CompareAndSwap(mark, mark+1); !kept {
 		t.stuck.Add(-1)

@@ -9,12 +9,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// ErrDenied means that the peer has no right to the replica.
+// ErrDenied means that the peer is not authorized to access the replica.
 var ErrDenied = errors.New("access to the replica denied")
 
-// Access is what the peer of a connection may do.
+// Access holds the permissions and limits of a connection's peer.
 type Access struct {
-	// Epoch is the highest epoch that the peer may raise the replica's seal to.
+	// Epoch is the highest epoch in which the peer may seal the replica.
 	Epoch uint64
 	// ReadWrite allows all requests. Without it, the connection ends after the reply to Hello.
 	ReadWrite bool

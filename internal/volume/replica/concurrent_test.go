@@ -102,7 +102,7 @@ func TestConcurrentMaintenance(t *testing.T) {
 		if id == 6 {
 			d.untilDone(func() (bool, error) { return r.Flatten(t.Context()) })
 		}
-		d.must(s.Repair(id+1, before, 0)) // a repair of undamaged data
+		d.must(s.Repair(id+1, before, 0)) // repairing undamaged data must change nothing
 		d.must(s.ReadSnapshotVerified(id+1, after, 0))
 		if !bytes.Equal(before, after) {
 			t.Errorf("snapshot %d has changed", id+1)

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// gatedFS counts data file syncs. After hold is set, the next sync announces itself on gate and
-// returns the error that it then receives from gate.
+// gatedFS counts data file syncs. After hold is set, the next sync sends nil on gate, then waits to
+// receive an error from gate and returns that error.
 type gatedFS struct {
 	layer.FS
 	syncs atomic.Int32

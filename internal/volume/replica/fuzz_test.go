@@ -32,7 +32,7 @@ func script(b []byte) (out []byte, frames int) {
 			Verb: wire.Verb(b[0] % 32), FUA: b[1]&1 != 0, ID: id,
 			Off: int64(b[2]) << (b[1] >> 1 & 15), Len: int64(b[3]) << (b[1] >> 1 & 15), Generation: uint64(b[4]), Snapshot: uint32(b[5] % 4),
 		}
-		if b[1]&0x20 != 0 { // sectors
+		if b[1]&0x20 != 0 { // offset and length are in sectors
 			h.Off, h.Len = h.Off*512, h.Len*512
 		}
 		h.Off, h.Len = h.Off%fuzzLimit, h.Len%fuzzLimit

@@ -391,8 +391,8 @@ func TestSums(t *testing.T) {
 	}
 }
 
-// A replica was emptied, but that was never recorded. The next primary presents the old resync
-// base, which is no longer valid.
+// If a replica was emptied but the catalog never recorded that, the next primary sends the old
+// resync base generation. The replica must report again that it was emptied.
 func TestEmptiedReplicaRejectsOldResyncBase(t *testing.T) {
 	d := newDisk(t)
 	s := d.openSession("v", 1)

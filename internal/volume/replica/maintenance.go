@@ -162,8 +162,8 @@ func (s *Store) usedAsBase(volumeID string, id uint32) bool {
 // RemoveImage calls remove, or returns ErrInUse if a local replica reads from the image. No replica
 // can be created from the image during the call.
 func (s *Store) RemoveImage(id string, remove func() error) error {
-	// The lock's owner may be blocked on a hung disk, and the caller holds the locks of other
-	// disks.
+	// Do not wait for the lock: its holder may be blocked on a hung disk, and the caller holds the
+	// locks of other disks.
 	if !s.basing.TryLock() {
 		return fmt.Errorf("image %s: a replica is being created or deleted: %w", id, ErrInUse)
 	}

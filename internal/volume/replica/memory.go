@@ -8,9 +8,9 @@ const largePayload = 1 << 20
 // bufferBytes returns the size of the buffer that a request needs.
 func bufferBytes(h wire.Header) int64 {
 	switch h.Verb {
-	case wire.Revert: // It reads the whole range to verify it.
+	case wire.Revert: // Revert reads the whole range to verify it.
 		return h.Len
-	case wire.Sums: // It reads one region at a time.
+	case wire.Sums: // Sums reads one region at a time.
 		return max(h.ResponseBytes(), wire.Grain)
 	}
 	return max(int64(h.Payload), h.ResponseBytes())

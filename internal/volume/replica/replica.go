@@ -29,8 +29,8 @@ type Replica struct {
 	current *Session
 	sealed  uint64
 
-	// syncing is held from checking failed until the result of a sync is stored in failed. syncs
-	// counts the syncs started.
+	// syncing serializes syncs. It is held from the check of the failed flag until the result of
+	// the sync has been stored in that flag. syncs counts the syncs that have started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 	failure sync.Mutex // held until a failure is persisted
@@ -89,7 +89,7 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 	if !r.opts.Hooks.ForgetSeal {
 		err := r.files.Update(func(sb *layer.Superblock) {
 			sb.SealedEpoch = max(sb.SealedEpoch, epoch)
-			// Any session may write.
+			// Clear the clean-shutdown flag, because the new session may write.
 			sb.Clean = false
 		})
 		if err = r.failOn(err); err != nil {
@@ -139,7 +139,7 @@ func (r *Replica) reportDiskError(err error) {
 	}
 }
 
-// Session is a primary's right to use a replica until the next session starts. It is safe for
+// Session gives a primary access to a replica until the next session starts. It is safe for
 // concurrent use on ranges that do not overlap.
 type Session struct {
 	r *Replica
@@ -232,8 +232,8 @@ func (s *Session) WriteAt(p []byte, off int64, generation uint64, fua bool) erro
 	return s.do(func(r *Replica) error { return r.write(p, off, generation, fua) })
 }
 
-// WriteThin is like WriteAt, but stores zero pages as holes. It is used for repairs, whose data
-// must not take more space than on other replicas.
+// WriteThin is like WriteAt, but stores zero pages as holes. Repairs use it so that the repaired
+// range takes no more space than it does on the other replicas.
 func (s *Session) WriteThin(p []byte, off int64, generation uint64) error {
 	return s.do(func(r *Replica) error { return r.writeThin(p, off, generation, false) })
 }
@@ -298,8 +298,8 @@ func (s *Session) Trim(off, n int64, generation uint64, fua bool) error {
 	return s.Zero(off, n, generation, fua)
 }
 
-// write writes p. During a resync, zero pages become holes. Otherwise the replica would allocate a
-// whole region where the source has only one page.
+// write writes p at offset off. During a resync, zero pages are stored as holes. Otherwise the
+// replica would allocate a whole region even if the source has only one page of data in it.
 func (r *Replica) write(p []byte, off int64, generation uint64, fua bool) error {
 	if r.files.Superblock().Health == wire.Syncing {
 		return r.writeThin(p, off, generation, fua)
@@ -323,8 +323,9 @@ func (r *Replica) writeThin(p []byte, off int64, generation uint64, fua bool) er
 	})
 }
 
-// change modifies a range. op stamps the range before it writes, so after a power loss an unchanged
-// region may count as changed, but never the reverse.
+// change validates a range and calls op to modify it. op must stamp the range with the generation
+// before it writes the data. After a power loss, an unchanged region may therefore count as
+// changed, but a changed region never counts as unchanged.
 func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(generation uint64) error) error {
 	if err := r.check(off, n); err != nil {
 		return err
@@ -345,9 +346,9 @@ func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(gene
 	return nil
 }
 
-// classifyError handles the error of a modification. A full disk, an unreadable base, and
-// corruption that was detected in time do not affect the replica's data. Other errors fail the
-// replica.
+// classifyError decides whether an error from a modification fails the replica. A full disk, an
+// unreadable base, and corruption that was detected in time leave the replica's data intact, so
+// those errors are only returned. Any other error marks the replica as failed.
 func (r *Replica) classifyError(what string, err error) error {
 	switch {
 	case err == nil:
@@ -361,9 +362,9 @@ func (r *Replica) classifyError(what string, err error) error {
 	return r.failOn(err)
 }
 
-// Changed sets a bit for each grain of the range that may have been written in generation since or
-// later. If since is 0, it sets a bit for each grain that may hold nonzero data. off, n and grain
-// are in bytes.
+// Changed divides the range into chunks of grain bytes, and sets the bit in bits of each chunk that
+// may have been written in generation since or later. If since is 0, it sets the bit of each chunk
+// that may hold nonzero data. off and n are in bytes.
 func (s *Session) Changed(since uint64, off, n, grain int64, bits []byte) error {
 	return s.do(func(r *Replica) error {
 		if err := r.checkBits(off, n, grain, bits); err != nil {
@@ -414,16 +415,21 @@ func (r *Replica) sync() error {
 }
 
 // BeginSync marks the replica as untrusted before a resync from the primary. size is the volume's
-// size, or 0 to keep the current size. The replica gets a new incarnation, which invalidates all
-// earlier agreements about its content.
+// size, or 0 to keep the current size. The replica gets a new incarnation, which invalidates
+// everything that was recorded about its content under the old one.
 //
-// base is the generation before which the replica cannot differ from the source, or 0 if there is
-// none. The replica is emptied and starts on new files without snapshots if there is no base, if a
-// read, write or sync has failed, if it was last emptied after base, or if its base image or
-// snapshot is unreadable. All regions then count as stamped with generation, which is the
-// generation of the first copied writes, or with base+1 if that is later. BeginSync returns
-// ErrInUse instead of emptying a replica whose snapshots are read by local replicas of other
-// volumes.
+// The replica is known to match the source for all writes before generation base. base is 0 if no
+// such generation is known. BeginSync empties the replica, including its snapshots, and starts on
+// new files if:
+//
+//   - base is 0;
+//   - a read, write or sync has failed;
+//   - the replica was last emptied after generation base; or
+//   - its base image or base snapshot is unreadable.
+//
+// All regions of an emptied replica count as stamped with max(generation, base+1), where generation
+// is that of the first copied writes. BeginSync returns ErrInUse instead of emptying a replica
+// whose snapshots are read by local replicas of other volumes.
 func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, error) {
 	r := s.r
 	defer r.store.owed.end(r.store.owed.begin())
@@ -452,8 +458,9 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 		}
 		err = r.files.Reset(func(sb *layer.Superblock) {
 			begin(sb)
-			// This must be later than base. If this primary fails before it records that the
-			// replica was emptied, the next primary uses the same base.
+			// The generation must be later than base. If this primary fails before it records that
+			// the replica was emptied, the next primary resyncs from the same base and must still
+			// see every region as changed.
 			sb.Generation = max(generation, base+1)
 			sb.Size = max(sb.Size, uint64(size))
 		})

@@ -81,7 +81,7 @@ func (d *disk) must(err error) {
 
 var sector = bytes.Repeat([]byte("s"), 512)
 
-// I4: a seal survives a power loss and ends all older sessions.
+// TestSealing checks that a seal survives a power loss and ends all older sessions (I4).
 func TestSealing(t *testing.T) {
 	d := newDisk(t)
 	old, _ := d.seal(3)
@@ -113,7 +113,7 @@ func TestSealing(t *testing.T) {
 	d.seal(5)
 }
 
-// I7: the incarnation changes only if data may have been lost.
+// TestIncarnation checks that the incarnation changes only if data may have been lost (I7).
 func TestIncarnation(t *testing.T) {
 	for _, tt := range []struct {
 		name string
@@ -153,7 +153,8 @@ func TestIncarnation(t *testing.T) {
 	}
 }
 
-// I8: a replica whose disk failed is unusable until it is resynced, even after a restart.
+// TestFailedDisk checks that a replica whose disk failed is unusable until it is resynced, even
+// after a restart (I8).
 func TestFailedDisk(t *testing.T) {
 	for name, fail := range map[string]func(*disk, *replica.Session) error{
 		"write": func(d *disk, s *replica.Session) error { d.fs.FailWrite = true; return s.WriteAt(sector, 0, 1, false) },

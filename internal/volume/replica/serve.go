@@ -20,13 +20,14 @@ import (
 )
 
 const (
-	// window is the number of unanswered requests at which a connection stops reading. It exceeds
-	// what a primary ever has in flight, so that a slow disk cannot block its pings.
+	// window is the number of unanswered requests at which a connection stops reading. It is larger
+	// than the number that a primary ever has in flight, so that the primary's pings are still read
+	// when the disk is slow.
 	window = 1024
 	// helloTimeout bounds the time that a new connection has to send its greeting.
 	helloTimeout = 10 * time.Second
-	// writeTimeout is the minimum time that a primary may fail to read responses before its
-	// connection is closed. The maximum is twice that. An idle connection never times out; TCP
+	// writeTimeout limits how long a primary may leave responses unread. Its connection is closed
+	// after between one and two times this duration. An idle connection never times out; TCP
 	// keepalive detects a dead peer.
 	writeTimeout = 15 * time.Second
 )
@@ -70,11 +71,11 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 	return c.err
 }
 
-// serverConn is the replica's side of a connection. One worker at a time owns the read side. It
-// reads requests and executes those that are unlikely to wait for the disk. Before it executes any
-// other request, it passes read ownership to the next worker. A request thus goes from the network
-// to the disk and back without waiting for another goroutine (Schmidt et al. 2000,
-// Leader/Followers).
+// serverConn is the replica's side of a connection. Only one worker goroutine at a time, the read
+// owner, reads from the connection. It executes requests itself if they are unlikely to wait for
+// the disk. Before it executes any other request, it lets the next worker take over reading. A
+// request thus goes from the network to the disk and back without waiting for another goroutine
+// (Schmidt et al. 2000, Leader/Followers).
 type serverConn struct {
 	nc          net.Conn
 	session     *Session
@@ -83,21 +84,21 @@ type serverConn struct {
 	found       func(*Replica)      // called with the replica that the primary requested
 	checkSize   func(int64) error   // see Access
 	memory      *semaphore.Weighted // see Access
-	awaitMemory func(n int64) error // canceled with the connection's context
+	awaitMemory func(n int64) error // acquires n bytes from memory; fails when the connection's context is done
 
 	reading sync.Mutex // held by the read owner; guards in and err
 	in      *bufio.Reader
 	err     error // error that stopped reading
 	head    [wire.HeaderSize]byte
 
-	// depth is the maximum number of busy workers. Requests that wait for the disk concurrently are
-	// served together, by the disk's queue or by a single sync of the metadata that their writes
-	// need.
+	// depth is the maximum number of busy workers. Concurrency lets requests share a wait for the
+	// disk: they are in the disk's queue together, or a single sync persists the metadata for all
+	// of their writes.
 	depth   int
 	workers sync.WaitGroup
 
 	mu      sync.Mutex
-	started int    // workers started: one more than the peak of busy
+	started int    // number of workers started, which is one more than the highest value of busy
 	busy    int    // workers that are executing a request
 	todo    []*job // requests queued because depth workers were busy
 
@@ -199,7 +200,8 @@ func (c *serverConn) seal(store Manager, g wire.Greeting, join uint64, access Ac
 	if g.ClusterID != r.opts.ClusterID {
 		return info, fmt.Errorf("primary of cluster %s: %w", g.ClusterID, ErrForeign)
 	}
-	// The seal is above the catalog's epoch after the catalog was restored from a backup.
+	// Also allow the replica's sealed epoch, which is higher than the catalog's epoch after the
+	// catalog has been restored from a backup.
 	if limit := max(access.Epoch, r.Info().SealedEpoch); g.Epoch > limit {
 		return info, fmt.Errorf("epoch %d is above the volume's epoch %d: %w", g.Epoch, limit, ErrDenied)
 	}
@@ -320,9 +322,9 @@ func (c *serverConn) read() (j *job, mine bool) {
 	return nil, false
 }
 
-// tryInline executes a request if it is unlikely to wait for the disk. If the request did block,
-// the worker may have lost read ownership. In that case kept is false and the worker counts as
-// busy.
+// tryInline executes a request on the reading worker if it is unlikely to wait for the disk. kept
+// reports whether the worker still has read ownership, which it can lose if the request does block.
+// A worker that has lost it counts as busy.
 func (c *serverConn) tryInline(j *job) (kept bool) {
 	h := j.head
 	if h.Verb == wire.Ping {
@@ -349,8 +351,8 @@ func (c *serverConn) tryInline(j *job) (kept bool) {
 	return kept
 }
 
-// mayTry reports whether the reading worker may execute a request inline. Another worker must be
-// available to read in case the disk blocks.
+// canExecuteInline reports whether the reading worker may execute a request inline. Another worker
+// must be available to read in case the disk blocks.
 func (c *serverConn) mayTry() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -435,9 +437,9 @@ func (c *serverConn) execute(j *job) {
 	j.setError(err)
 }
 
-// respond writes a response. Responses that queue up behind a writer are sent with one system call
-// by the last of them. If more is true, the response stays buffered because another follows
-// immediately.
+// respond writes a response. When several workers are waiting to respond, the last one sends all
+// their responses with one system call. If more is true, the response stays buffered because
+// another follows immediately.
 func (c *serverConn) respond(j *job, more bool) {
 	c.queued.Add(1)
 	c.writing.Lock()

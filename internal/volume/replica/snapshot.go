@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// PrepareSnapshot durably creates what the next Snapshot needs, so that Snapshot takes no longer
-// than one small write. It also returns volume.ErrNoSpace while the replica has the maximum number
-// of layers, which is before any I/O is paused.
+// PrepareSnapshot durably creates the files that the next Snapshot needs, so that Snapshot takes no
+// longer than one small write. It returns volume.ErrNoSpace if the replica has the maximum number
+// of layers, so the caller learns of that before it pauses any I/O.
 func (s *Session) PrepareSnapshot() error {
 	return s.do(func(r *Replica) error {
 		err := r.files.Prepare()
@@ -23,9 +23,9 @@ func (s *Session) PrepareSnapshot() error {
 }
 
 // Snapshot saves the current content under the given ID, in the given generation. It does nothing
-// if that snapshot was already taken and nothing was written since. Otherwise an older snapshot
-// with this ID loses its name. Unflushed writes are not durable in the snapshot until the next
-// Flush. Snapshot returns ErrInUse instead of replacing the base of a clone.
+// if that snapshot was already taken and nothing was written since. Otherwise the ID is reassigned
+// from any older snapshot to the new one. Unflushed writes are not durable in the snapshot until
+// the next Flush. Snapshot returns ErrInUse instead of replacing the base of a clone.
 func (s *Session) Snapshot(id uint32, generation uint64) error {
 	return s.doExclusive(func(r *Replica) error {
 		exists := slices.ContainsFunc(r.Snapshots(), func(s SnapshotInfo) bool { return s.ID == id })

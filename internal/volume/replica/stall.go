@@ -2,8 +2,9 @@ package replica
 
 import "sync/atomic"
 
-// stallTracker counts the unanswered requests of primaries in two buckets. This costs each request
-// only two atomic additions and still detects requests that have waited for long.
+// stallTracker detects requests from primaries that have been unanswered for a long time. It counts
+// pending requests in two buckets, one for old and one for new requests, which costs each request
+// only two atomic additions.
 type stallTracker struct {
 	current atomic.Uint32 // bucket for new requests
 	buckets [2]atomic.Int64

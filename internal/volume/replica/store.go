@@ -66,11 +66,11 @@ type Hooks struct {
 	IgnoreFailure    bool // I8: continue after a failed write or fsync
 	FlushWithoutSync bool // I1: a flush is acknowledged without fdatasync
 	AckBeforeWrite   bool // I1: a write is acknowledged but never executed
-	ForgetStamp      bool // a write is not stamped
-	LazyStamp        bool // a stamp is not durable before its data
+	ForgetStamp      bool // a write does not stamp its region with the generation
+	LazyStamp        bool // a generation stamp is not made durable before the data is written
 	HoldBeforeData   bool // a block is marked present before its content is durable
 	ForgetCopyUp     bool // a block is marked present without copying up the rest of its content
-	ForgetFrozen     bool // writes from before a snapshot are not flushed after it
+	ForgetFrozen     bool // a flush after a snapshot skips the writes made before the snapshot
 	ForgetSettle     bool // a flush leaves table pages provisional
 	StampLater       bool // a stamp may be provisional where blocks are written in place
 	MoveUnsynced     bool // a block is removed from its layer before it is durable in the layer below
@@ -99,7 +99,7 @@ type Store struct {
 	opts Options
 	owed stallTracker
 
-	// basing is held while creating a replica that reads another replica's snapshot, and while
+	// baseMu is held while creating a replica that reads another replica's snapshot, and while
 	// deleting snapshots. It is acquired before any replica's locks.
 	basing sync.Mutex
 

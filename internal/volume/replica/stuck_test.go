@@ -133,7 +133,7 @@ func serveStoreOn(t *testing.T, fs *stuckFS) (*pipelined, *replica.Store) {
 	h := &pipelined{t: t, nc: near}
 	h.send(wire.Header{Verb: wire.Hello})
 	h.answer(wire.Hello)
-	h.send(page(0)) // Stamp the region so that later writes need not wait for that.
+	h.send(page(0)) // Write once to stamp the region, so that later writes need not wait for the stamp to be persisted.
 	h.answer(wire.Write)
 	return h, store
 }

@@ -34,8 +34,9 @@ func (f badFile) ReadAt(p []byte, off int64) (int, error) {
 	return f.File.ReadAt(p, off)
 }
 
-// An unreadable sector does not affect other data. But when the replica is resynced after leaving
-// the in-sync set for that reason, the sector must be replaced, or the error would recur.
+// TestUnreadableSector checks that an unreadable sector does not affect other data. A replica that
+// left the in-sync set because of such a sector must get new files when it is resynced, or the read
+// error would recur.
 func TestUnreadableSector(t *testing.T) {
 	for name, read := range map[string]func(*replica.Session) error{
 		"read":          func(s *replica.Session) error { return s.ReadAt(make([]byte, 512), 0) },

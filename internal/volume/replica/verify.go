@@ -9,9 +9,9 @@ import (
 )
 
 // Sums fills out with the checksums of the regions in a range. The range must consist of whole
-// regions, except that the volume's last region may be short. For a region that has no valid stored
-// checksum and was last written before generation, the checksum is stored. All writes of earlier
-// generations must be durable, and the range must not be written concurrently.
+// regions, except that the volume's last region may be short. If a region has no valid stored
+// checksum and was last written before the given generation, Sums stores its checksum. All writes
+// of earlier generations must be durable, and the range must not be written concurrently.
 func (s *Session) Sums(off, n int64, generation uint64, out []wire.Sum) error {
 	return s.do(func(r *Replica) error {
 		first, regions, err := r.regions(off, n, r.files.Size())
@@ -91,8 +91,9 @@ func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 // Repair durably restores whole regions of a snapshot to their original content p. It returns
 // volume.ErrDamaged if the damage is in the base or if p cannot be verified.
 //
-// Clones belong to other workloads, and every snapshot may share blocks with their base. If the
-// volume has a clone here, p must therefore match the checksums that this replica has recorded.
+// Any snapshot may share blocks with the base of a clone, and clones belong to other workloads. If
+// the volume has a clone on this server, p must therefore match the checksums that this replica has
+// recorded.
 func (s *Session) Repair(id uint32, p []byte, off int64) error {
 	r := s.r
 	r.maintenance.Lock()
@@ -122,7 +123,7 @@ func (r *Replica) snapshotRegions(id uint32, off, n int64) (v *layer.View, first
 	return v, first, count, err
 }
 
-// regions returns the regions that a range covers in a volume whose size in bytes is of.
+// regions returns the regions that a range covers. The last argument is the volume's size in bytes.
 func (r *Replica) regions(off, n, of int64) (first, count int, err error) {
 	if err := r.check(off, n); err != nil {
 		return 0, 0, err

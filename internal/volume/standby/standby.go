@@ -65,13 +65,13 @@ func (d *Device) Extents(off, n int64, found func(n int64, hole, zero bool) (mor
 	return nil
 }
 
-// extents mirrors nbd.Extents.
+// extents is a local copy of the nbd.Extents interface.
 type extents interface {
 	Extents(off, n int64, found func(n int64, hole, zero bool) (more bool)) error
 }
 
-// Activate forwards all requests to a device, starting with the queued ones. Only the first call
-// has an effect, and none does after Close.
+// Activate forwards all requests to a device, starting with the queued ones. It has no effect if it
+// has been called before or if the Device is closed.
 func (d *Device) Activate(to volume.Device) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -81,7 +81,8 @@ func (d *Device) Activate(to volume.Device) {
 	d.to = to
 	waiting := d.waiting
 	d.waiting = nil
-	// Submit may block if the device cannot queue this many requests before it is serving.
+	// Submit from a goroutine, because Submit may block if the real device is not serving yet and
+	// cannot queue this many requests.
 	d.wg.Go(func() {
 		for _, r := range waiting {
 			to.Submit(r)

@@ -21,7 +21,7 @@ func submit(d volume.Device, op volume.Op, off int64, data []byte) <-chan error 
 	return done
 }
 
-// Requests are queued and run once there is a device, as do later requests.
+// Queued requests and later requests both run once the Device has been activated.
 func TestActivate(t *testing.T) {
 	d, disk := New(size), volumetest.New(2*size, 1)
 	defer disk.Close()
@@ -49,7 +49,7 @@ func TestActivate(t *testing.T) {
 	}
 }
 
-// More requests are queued than the device accepts at once.
+// Activate does not block when more requests are queued than the real device accepts at once.
 func TestActivateStalledDevice(t *testing.T) {
 	d, disk := New(size), volumetest.New(size, 1)
 	defer disk.Close()

@@ -346,8 +346,8 @@ func (s *subject) brokenDiskFUA() {
 	}
 }
 
-// diskBreaksOnce checks that no flush trusts a sync that follows a failed one. A disk reports lost
-// data only to the first sync.
+// diskBreaksOnce checks that every flush fails after one sync has failed, even if the next sync
+// succeeds. A disk reports lost data only to the first sync.
 func (s *subject) diskBreaksOnce() {
 	s.create()
 	a := s.attach()

@@ -75,7 +75,7 @@ func wrapTruncation(err error) error {
 }
 
 // Next returns the next record. After the last one it returns io.EOF, provided that the end record
-// is valid and nothing follows it. The records are verified only at that point.
+// is valid and nothing follows it. The stream as a whole is verified only at that point.
 func (s *Reader) Next() (Record, error) {
 	if s.err != nil {
 		return Record{}, s.err

@@ -174,7 +174,7 @@ func parseHeader(b []byte) (Header, error) {
 // HasMagic reports whether head starts with the stream magic number.
 func HasMagic(head []byte) bool { return strings.HasPrefix(string(head), magic) }
 
-// head is the fixed-size part of a record.
+// recordHeader is the fixed-size part of a record.
 type head struct {
 	kind       byte
 	payloadLen uint32

@@ -141,8 +141,8 @@ type failer interface {
 	Fatalf(format string, args ...any)
 }
 
-// A stream that is changed in any way is refused, wherever the change is.
-// docs/internals/replication.md says where each field is; so does this.
+// TestOffsets checks that each field is encoded at the offset given in
+// docs/internals/replication.md.
 func TestOffsets(t *testing.T) {
 	h := header(2 * MaxData)
 	h.Base = Point{2, 20, "monday"}
@@ -211,7 +211,8 @@ func split(b []byte) (parts [][]byte) {
 	return parts
 }
 
-// Records that are individually valid are still detected if they are foreign, misplaced or missing.
+// A stream is rejected if a record comes from another stream, is out of order or is missing, even
+// though each record is valid on its own.
 func TestRecordsBelongTogether(t *testing.T) {
 	h := header(4 << 20)
 	m := newMemory(h.Size)

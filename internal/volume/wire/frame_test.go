@@ -41,8 +41,8 @@ func TestHeaderRoundTrip(t *testing.T) {
 	})
 }
 
-// docs/internals/replication.md says where each field is, and what the numbers of verbs and
-// statuses are; so does this.
+// TestHeaderOffsets checks the field offsets and the verb and status numbers given in
+// docs/internals/replication.md.
 func TestHeaderOffsets(t *testing.T) {
 	b := make([]byte, HeaderSize)
 	Header{Verb: Repair, FUA: true, Status: Damaged, ID: 0x11, Off: 0x22, Len: 0x33, Generation: 0x44, Base: 0x55, Snapshot: 0x66, Payload: 0x77}.Put(b)

@@ -31,8 +31,8 @@ const (
 	// Changed returns a bitmap of the parts of a range that were written since a generation or, for
 	// generation 0, that may contain non-zero data. It has one bit per Grain, lowest first.
 	Changed
-	// Sums returns a Sum for each Grain of a range. Checksums of data from an earlier generation
-	// are recorded.
+	// Sums returns a Sum for each Grain of a range. The replica stores the checksums of data that
+	// was written before the message's Generation.
 	Sums
 	// Repair rewrites a range of a snapshot with its original contents.
 	Repair
@@ -43,9 +43,9 @@ const (
 	Snapshot
 	// Resize grows the replica to Len.
 	Resize
-	// BeginSync marks the replica as untrusted and grows it to Len. Only data written in generation
-	// Base or later can differ. The replica is emptied if it cannot identify that data or if there
-	// is no base.
+	// BeginSync starts a resync: it marks the replica as untrusted and grows it to Len. Only data
+	// written in generation Base or later can differ from the primary's data. The replica is
+	// emptied if it cannot identify that data or if there is no base.
 	BeginSync
 	// EndSync flushes the replica and marks it Good.
 	EndSync

@@ -6,7 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// The primary stores a replica's error in the volume's record.
+// A replica's error text must be short and valid UTF-8, because the primary stores it in the
+// volume's record.
 func TestErrorTextFitsInARecord(t *testing.T) {
 	for _, status := range []Status{Broken, Damaged} {
 		for _, payload := range []string{"\xff\xfe", strings.Repeat("€", 1<<20)} {

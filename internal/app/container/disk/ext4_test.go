@@ -43,7 +43,8 @@ func craftedVolume(t *testing.T, edits ...string) *testVolume {
 	return v
 }
 
-// The test uses errors=continue, which the superblock selects in the same way as errors=panic.
+// The crafted superblock asks for errors=continue as a safe substitute for errors=panic. The same
+// superblock field selects both.
 func TestSuperblockDoesNotChooseOptions(t *testing.T) {
 	const noBarrier = "0x100"
 	v := craftedVolume(t, "errors 1", "mount_opts nodelalloc", "default_mount_opts "+noBarrier)

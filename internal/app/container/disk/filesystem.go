@@ -80,8 +80,9 @@ func (d *Disk) grow() error {
 }
 
 // formatMarker is written to a device while it is being formatted, so that a format interrupted by
-// a crash is not mistaken for data. mkfs may write anywhere in its range, so the marker is in the
-// device's last bytes, which the file system receives only after formatting.
+// a crash is not mistaken for data. mkfs may write anywhere in the range that it is given, so the
+// marker is in the device's last bytes, which are withheld from mkfs. The file system can only grow
+// over them later.
 const formatMarker = "argon: a file system is being made here"
 
 const (
@@ -120,7 +121,7 @@ func (d *Disk) ensureFileSystem() (fileSystem, error) {
 	return all[i], d.format(all[i])
 }
 
-// bounds holds the first and last bytes of a device, and its size in bytes.
+// deviceEnds holds the first and last bytes of a device, and its size in bytes.
 type bounds struct {
 	head, end []byte
 	size      int64

@@ -78,7 +78,7 @@ func (l *loopFrontend) serve() error {
 	serve, source := l.opts.Serve, l.opts.Source
 	args := append(serve[1:len(serve):len(serve)], source, filepath.Dir(l.opts.At))
 	cmd := exec.Command(serve[0], args...)
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = l.opts.Log, l.opts.Log, []*os.File{end} // fuseFD
+	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = l.opts.Log, l.opts.Log, []*os.File{end} // the child inherits this as fuseFD
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Unshareflags: unix.CLONE_NEWNS}
 	if err := l.opts.IOGroup.Start(func() error { return startFlusher(cmd) }); err != nil {
 		return errors.Join(fmt.Errorf("start FUSE server: %w", err), unix.Unmount(at, unix.MNT_DETACH))

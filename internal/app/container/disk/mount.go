@@ -19,11 +19,11 @@ import (
 type Options struct {
 	// Source is a volume's NBD socket, or a block device.
 	Source string
-	// Serve is the command that calls the Serve function, with any arguments that precede that
-	// function's. It is required for a socket if the kernel has no NBD support.
+	// Serve is the command line of a process that calls the Serve function. Mount appends that
+	// function's arguments. It is required if Source is a socket and the kernel has no NBD support.
 	Serve []string
-	// IOGroup is the cgroup in which Serve runs. Nil means the caller's, which must then have no
-	// memory limit in common with the volume's writers.
+	// IOGroup is the cgroup in which Serve runs. If it is nil, Serve runs in the caller's cgroup,
+	// which must then not share a memory limit with the processes that write to the volume.
 	IOGroup *cgroup.IOGroup
 	// Devices allocates kernel NBD devices. It is nil if the kernel has no NBD support. Whoever
 	// kills this process must call nbddevice.Release.

@@ -67,7 +67,7 @@ func (l *nbdFrontend) reconnectLoop(ctx context.Context, conn *os.File) {
 		err := l.use(conn)
 		_ = conn.Close()
 		if err == nil {
-			_ = backoff.Sleep(ctx, pauses.Initial) // some connections end immediately
+			_ = backoff.Sleep(ctx, pauses.Initial) // avoid a busy loop if connections end immediately
 			conn, _, _, err = l.dial(ctx)
 		}
 		if ctx.Err() != nil {

@@ -90,7 +90,7 @@ func (l Conn) Send(v any, files ...*os.File) error {
 	fds := make([]int, len(files))
 	for i, f := range files {
 		fds[i] = int(f.Fd())
-		// Programs expect to wait when they read and write.
+		// Programs expect blocking reads and writes.
 		if err := unix.SetNonblock(fds[i], false); err != nil {
 			return err
 		}
@@ -139,7 +139,7 @@ func (l Conn) peekSize() (bytes int, err error) {
 	return bytes, err
 }
 
-// CloseAll closes files that were received, or given.
+// CloseAll closes the files and ignores errors.
 func CloseAll(files []*os.File) {
 	for _, f := range files {
 		_ = f.Close()

@@ -39,7 +39,8 @@ func imageFromExecutable(path, name, architecture string) (v1.Image, error) {
 	})
 }
 
-// checkExecutable returns an error if the file cannot run by itself on the given architecture.
+// checkExecutable returns an error unless the file is a statically linked executable for the given
+// architecture.
 func checkExecutable(path, architecture string) error {
 	file, err := os.Open(path)
 	if err != nil {

@@ -50,7 +50,8 @@ func TestDockerArchiveLinksAreLimited(t *testing.T) {
 	}
 }
 
-// Every section of this program has the same long name, which debug/elf copies for each.
+// Every section of the test executable has the same long name. debug/elf would allocate a copy of
+// that name for each section.
 func TestLoadIgnoresSectionNames(t *testing.T) {
 	const headerSize, sectionSize, sections, nameSize = 64, 64, 1000, 128 << 10
 	var program bytes.Buffer
@@ -87,7 +88,7 @@ func TestLoadIgnoresSectionNames(t *testing.T) {
 	}
 }
 
-// stalled is an image that calls during while it is being unpacked.
+// hookedImage is an image that calls its during function while it is being unpacked.
 type stalled struct {
 	v1.Image
 	during func()
@@ -126,7 +127,8 @@ func TestUnpackDiscardsInterruptedAttempt(t *testing.T) {
 	}
 }
 
-// A short name in a PAX header shares its memory with the header's other records.
+// A short file name in a PAX header shares memory with the header's other records, so retaining the
+// name would retain them all.
 func TestLoadDoesNotRetainTarHeaders(t *testing.T) {
 	const files, padding = 64, 512 << 10
 	b := blobs{}

@@ -181,7 +181,7 @@ func loadTar(file string, o LoadOptions) (v1.Image, error) {
 	case parts.has(indexName):
 		return layoutImage(parts, o.Architecture)
 	case parts.has("manifest.json"):
-		if parts.links > maxLayers { // package tarball keeps the file open once for each link in a chain
+		if parts.links > maxLayers { // package tarball holds one open file for each link in a chain of links
 			return nil, ErrMetadataTooLarge
 		}
 		if err := checkDockerArchive(file); err != nil {
@@ -217,7 +217,7 @@ func scan(file string) (tarFiles, error) {
 		return t, err
 	}
 	defer f.Close()
-	var dataEnd int64 // of the last entry; 0 before the first
+	var dataEnd int64 // end offset of the last entry's data; 0 before the first entry
 	for r := tar.NewReader(f); ; {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) && dataEnd > 0 {
@@ -243,7 +243,7 @@ func scan(file string) (tarFiles, error) {
 			t.links++
 		}
 		if name := path.Clean(h.Name); len(t.parts) < maxParts && len(name) <= maxPartName {
-			// The name can share its memory with a PAX header of 1 MiB.
+			// Clone the name, which can share memory with a PAX header of 1 MiB.
 			t.parts[strings.Clone(name)] = [2]int64{at, h.Size}
 		}
 	}

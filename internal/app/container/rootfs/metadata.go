@@ -15,18 +15,20 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// The daemon parses an image's indexes, manifest and configuration in its own memory, where a
-// JSON document can take a hundred times its size.
+// Limits on image metadata. The daemon parses an image's indexes, manifest and configuration in its
+// own memory, and a parsed JSON document can take a hundred times its encoded size.
 const (
-	// maxMetadataBytes is also the limit that registries apply to manifests.
+	// maxMetadataBytes limits one JSON document. Registries apply the same limit to manifests.
 	maxMetadataBytes = 4 << 20
 	// maxMetadataValues limits the commas in a document, and so its array elements and fields.
 	maxMetadataValues = 50_000
-	// maxLayers is twice Docker's limit. The metadata is parsed again for each layer.
+	// maxLayers limits the layers of an image, because the metadata is parsed again for each layer.
+	// It is twice Docker's limit.
 	maxLayers = 256
 	// maxIndexes limits the indexes that are read to find an image in an OCI layout.
 	maxIndexes = 32
-	// maxMetadataResponses does the same for a registry. It includes tokens and redirects.
+	// maxMetadataResponses limits the HTTP responses that are read to find an image in a registry,
+	// including token responses and redirects.
 	maxMetadataResponses = 2 * maxIndexes
 )
 
@@ -57,7 +59,7 @@ func checkManifest(img v1.Image) error {
 	}
 	config, err := img.RawConfigFile()
 	if err == nil {
-		_, err = readMetadata(bytes.NewReader(config)) // the manifest may have embedded it
+		_, err = readMetadata(bytes.NewReader(config)) // a configuration embedded in the manifest has not been checked yet
 	}
 	return err
 }

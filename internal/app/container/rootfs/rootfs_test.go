@@ -30,7 +30,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// plenty is a size limit that no test image reaches.
+// ampleLimit is a size limit that no test image reaches.
 const plenty = 1 << 30
 
 // entry is a tar entry. A name that ends in "/" is a directory, "a -> b" is a symlink, and "a = b"

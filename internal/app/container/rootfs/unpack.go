@@ -120,7 +120,7 @@ func unpackLocked(ctx context.Context, img v1.Image, dir, part string, maxBytes 
 
 func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) error {
 	tree := filepath.Join(dir, treeName)
-	if err := errors.Join(os.RemoveAll(tree), os.Mkdir(tree, 0o755)); err != nil { // a crash may have left one
+	if err := errors.Join(os.RemoveAll(tree), os.Mkdir(tree, 0o755)); err != nil { // a crash may have left a partial tree
 		return err
 	}
 	space, err := newSpaceGuard(dir)

@@ -131,7 +131,7 @@ func (r *Runner) runTerminal(args ...string) (_ *os.Process, terminal *os.File, 
 
 func receiveTerminal(conn *net.UnixConn) (*os.File, error) {
 	name := make([]byte, 4096)
-	m, err := fdpass.Receive(conn, name, 2) // one more than expected, to notice a surplus
+	m, err := fdpass.Receive(conn, name, 2) // accept one more file than expected, to detect extra files
 	if err != nil {
 		return nil, err
 	}

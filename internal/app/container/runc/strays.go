@@ -48,7 +48,7 @@ func reap(pid int) bool {
 	ended, err := unix.Wait4(pid, nil, unix.WNOHANG, nil)
 	if err == nil && ended == 0 {
 		_ = unix.Kill(pid, unix.SIGKILL)
-		_, _ = unix.Wait4(pid, nil, 0, nil) // if this is interrupted, the next round finds it
+		_, _ = unix.Wait4(pid, nil, 0, nil) // if the wait is interrupted, reapStrays retries
 	}
 	return err == nil
 }

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The real runc fails this way in about 1% of the execs that are interrupted by the container's
-// exit.
+// The stub runc fails and leaves child processes behind. The real runc does so in about 1% of the
+// execs that are interrupted by the container's exit.
 func TestFailedExecLeavesNoChild(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "runc"), []byte("#!/bin/sh\nsleep 60 &\ntrue &\nexit 1\n"), 0o755); err != nil {

@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 )
 
-// placeFiles writes the container's injected files to where runc mounts them from. dir is a
-// writable handle to their directory for the shim. The container cannot write to the files, because
-// each is covered by a read-only mount.
+// placeFiles writes the container's injected files to filesDir, from which runc mounts them. It
+// returns the mounts, and a writable handle to that directory for the shim. The container cannot
+// write to the files, because each is covered by a read-only mount.
 func (k *creator) placeFiles() (placed []container.Mount, dir *os.File, err error) {
 	// Hold only the directory: a file that is open for writing could not be executed.
 	fd, err := unix.OpenTree(unix.AT_FDCWD, filesDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)

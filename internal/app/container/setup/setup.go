@@ -138,7 +138,8 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 	}
 	m, err := k.runcCreate(mounts.placed, stdout, stderr)
 	if err == nil {
-		// From here on this process only serves volumes: writeback waits for it to reconnect an NBD device.
+		// From here on this process only serves volumes. It joins the I/O cgroup because writeback
+		// depends on it to reconnect NBD devices.
 		err = k.ioGroup.Enter()
 	}
 	if err != nil {

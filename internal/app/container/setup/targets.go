@@ -21,7 +21,8 @@ import (
 // maxSymlinks limits the symlinks in one path, as the kernel does.
 const maxSymlinks = 40
 
-// systemDirs are the directories whose content runc relies on after it has mounted them.
+// systemDirs are the directories of the system mounts. runc relies on their content after mounting
+// them.
 var systemDirs = []string{"/dev", "/proc", "/sys"}
 
 // mountTable models the container's file system while the mounts are applied in order.
@@ -30,9 +31,9 @@ type mountTable struct {
 	mounted []specs.Mount
 }
 
-// resolveTargets returns system followed by own, with the symlinks in the targets of own resolved
-// inside the container. It rejects an image or a volume that would redirect a system mount, or
-// that would move another mount onto one.
+// resolveTargets returns the system mounts followed by the container's own mounts, whose targets
+// have their symlinks resolved inside the container. It rejects an image or a volume whose symlinks
+// would redirect a system mount, or would place another mount on top of a system mount.
 func resolveTargets(root string, system, own []specs.Mount) ([]specs.Mount, error) {
 	t := mountTable{root: root}
 	for _, dir := range systemDirs {

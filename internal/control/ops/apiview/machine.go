@@ -29,7 +29,7 @@ func PendingRestart(old, now *argonv1.Machine) []string {
 	}
 	old = record.AsStarted(old)
 	var later []string
-	if h := old.GetAssignment().GetActiveHardware(); h != nil { // in this case AsStarted returned a copy
+	if h := old.GetAssignment().GetActiveHardware(); h != nil { // AsStarted returned a copy in this case, so old can be modified
 		old.Spec.Cpus, old.Spec.MemoryBytes = record.Resized(now)
 		if next := record.HardwareOf(now); next.GetMaxCpus() > max(h.GetCpus(), h.GetMaxCpus()) || next.GetMaxMemoryBytes() > max(h.GetMemoryBytes(), h.GetMaxMemoryBytes()) {
 			later = append(later, "higher hotplug limits")

@@ -45,7 +45,8 @@ func SoleImageCopies(st *catalog.State, serverID string) []string {
 	return names
 }
 
-// onlyCopy is like HasOnlyInSyncReplica, for the copies of an image.
+// onlyCopy reports whether a server has the only complete copy of an image. Copies on removed
+// servers are ignored.
 func onlyCopy(st *catalog.State, i *argonv1.Image, serverID string) bool {
 	here, elsewhere := false, false
 	for _, c := range i.GetCopies() {

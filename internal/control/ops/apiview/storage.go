@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// CloneBlocker describes a replica that must move but is pinned by clones, or returns "" if there
-// is none.
+// CloneBlocker describes a replica that must move but cannot, because clones on the same disk are
+// based on it. It returns "" if there is no such replica.
 func CloneBlocker(st *catalog.State, v *argonv1.Volume) string {
 	for _, r := range v.GetReplicas() {
 		if clones := placement.HeldBy(st, v, r); len(clones) > 0 {
@@ -40,8 +40,9 @@ func describePendingMove(st *catalog.State, r *argonv1.Replica) string {
 	return fmt.Sprintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), ops.ServerName(st, r.GetServerId()))
 }
 
-// placeWarnings warns about data on a server that lacks the required labels, and about a move that
-// needs an operator. Other moves need no warning.
+// placeWarnings warns about a replica on a server that lacks the required labels, and about a
+// replica that cannot move until the operator moves or flattens its clones. Other pending moves
+// need no warning.
 func placeWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	why := CloneBlocker(st, v)
 	for _, r := range v.GetReplicas() {
@@ -55,7 +56,8 @@ func placeWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	return []string{fmt.Sprintf("volume %s is misplaced: %s", v.GetMeta().GetName(), why)}
 }
 
-// DescribeClones formats volume names as the subject and verb of a sentence.
+// DescribeClones formats the names of the volumes followed by "is" or "are", for use at the start
+// of a clause.
 func DescribeClones(clones []*argonv1.Volume) string {
 	if len(clones) == 1 {
 		return ops.SummarizeNames("volume", ops.NamesOf(clones)) + " is"

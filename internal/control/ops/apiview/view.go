@@ -238,8 +238,9 @@ func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 	return nil
 }
 
-// processorWarnings warns about servers whose CPUs are below the configured level or, without one,
-// older than the others, which lowers the level for all machines.
+// processorWarnings warns about servers whose CPUs are below the configured CPU level. If no level
+// is configured, it warns about servers with older CPUs than the others, because they lower the
+// level for all machines.
 func processorWarnings(st *catalog.State) []string {
 	set, newest := record.ConfiguredCPULevel(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	hosts := slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {

@@ -129,7 +129,7 @@ func NewRevision(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestam
 	g.History = append(g.History, replaced)
 	for len(g.History) > KeptRevisions {
 		oldest := 0
-		if apps.LastGood(g) == 0 { // a rollback needs it
+		if apps.LastGood(g) == 0 { // keep the last good revision, which a rollback needs
 			oldest = 1
 		}
 		g.History = slices.Delete(g.History, oldest, oldest+1)
@@ -271,7 +271,8 @@ func (s Apps) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, stream
 	}, func(v *argonv1.AppView) error { return stream.Send(&argonv1.WatchAppResponse{App: v}) })
 }
 
-// RemoveApp removes an app. It returns once only the app's volumes remain.
+// RemoveApp removes an app and its instances, and returns once they are gone. The app's volumes are
+// kept.
 func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*argonv1.RemoveAppResponse, error) {
 	var id string
 	var kept []string

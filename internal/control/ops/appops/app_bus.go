@@ -19,8 +19,8 @@ const (
 	// busData is the mount path of a bus's volume, and busSize is the volume's default size.
 	busData = "/data"
 	busSize = 10 << 10 * ops.MiB
-	// busMemory is the percentage of a bus's memory that is set as its garbage collector's limit
-	// (GOMEMLIMIT).
+	// busMemory is the percentage of a bus's memory that is used as GOMEMLIMIT, the garbage
+	// collector's soft limit.
 	busMemory = 80
 )
 

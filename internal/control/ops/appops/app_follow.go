@@ -57,7 +57,7 @@ func followInstances(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogR
 				})
 			}
 		}
-		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, started, nil // read later instances' logs in full
+		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, started, nil // for instances that appear later, read everything logged since the call began
 		select {
 		case <-changed:
 			_ = backoff.Sleep(ctx, followPause)
@@ -86,8 +86,8 @@ func (f *follower) startReading(m *argonv1.Machine, at string) bool {
 	return true
 }
 
-// stopIfMoved reports whether an unreadable log is no longer needed because its instance has moved
-// or is gone.
+// stopIfMoved reports whether an instance has left the server or no longer exists, so that its log
+// there need not be retried. If so, it marks the log as no longer being read.
 func (f *follower) stopIfMoved(m *argonv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

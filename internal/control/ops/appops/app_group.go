@@ -41,8 +41,9 @@ func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// checkGroupMembers rejects an app whose messaging group has a member that it does not allow. That
-// includes a new app that reuses the name of a removed one.
+// checkGroupMembers rejects g if an app in g's messaging group is not in g's list of allowed
+// members. This also applies to a new app that reuses the name of a removed app whose group still
+// has members.
 func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	name, allowed := g.GetMeta().GetName(), g.GetSpec().GetAllowMessaging()
 	for _, member := range allowed {
@@ -59,7 +60,8 @@ func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// holdGroupOwner makes txn conflict with a concurrent withdrawal of the consent that g relies on.
+// holdGroupOwner adds the owner of the messaging group that g is joining to txn, so that txn fails
+// if the owner concurrently withdraws its consent.
 func holdGroupOwner(st *catalog.State, g *argonv1.App, txn *catalog.Txn) {
 	if owner, ok := ops.ByName(&st.Apps, joinedGroup(st, g)); ok {
 		txn.Put(proto.CloneOf(owner))

@@ -81,7 +81,7 @@ func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Mac
 		copies = slices.Collect(st.InstancesOf(g.GetMeta().GetId()))
 	} else {
 		for m := range st.Machines.Values() {
-			if m.GetInstanceOf().GetApp() == app { // this server sees only its own instances
+			if m.GetInstanceOf().GetApp() == app { // this server's view may lack the app and hold only its local instances
 				copies = append(copies, m)
 			}
 		}

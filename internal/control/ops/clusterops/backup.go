@@ -11,7 +11,7 @@ import (
 // cluster's keys.
 func (s Cluster) BackupCluster(ctx context.Context, _ *argonv1.BackupClusterRequest, to ops.Sender[argonv1.BackupClusterResponse]) error {
 	caller := ops.CallerScope(ctx, s.Parts.View.State())
-	if caller.Confined() { // A copy stays on this server's disk for as long as the caller takes to read it.
+	if caller.Confined() { // Allow one backup per confined server, because each stays on this server's disk until the caller has read it.
 		if _, busy := s.Backups.LoadOrStore(caller.ConfinedTo, nil); busy {
 			return ops.Errorf(ops.ReasonBusy, "copy the catalog: server %s is already receiving a copy", ops.ServerName(caller.State, caller.ConfinedTo))
 		}

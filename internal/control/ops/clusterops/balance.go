@@ -46,8 +46,8 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 		move.InProgress = true
 		res.Moves = append(res.Moves, move)
 	}
-	// Forecast three rounds: automatic moves, moves that an explicit request would add, and moves
-	// that would happen if nothing were held in place.
+	// Forecast three rounds of moves: the automatic moves, the moves that an explicit rebalance
+	// request would add, and the moves that would follow if every machine were allowed to move.
 	automatic, requested := balance.NewHolds(st, now), balance.NewHolds(withRebalanceRequested(st, now), now)
 	first := balance.Options{Replicas: true, Stays: automatic.Reason}
 	if !balance.Enabled(st) {
@@ -56,7 +56,7 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 		}}
 	}
 	moves, scores := balance.Forecast(ledger, maxListedMoves, first, balance.Options{Replicas: true, Stays: requested.Reason}, balance.Options{})
-	proposed := !balance.Enabled(st) // also set after a skipped machine move; otherwise an earlier round just has not reached the move yet
+	proposed := !balance.Enabled(st) // whether the remaining moves are only proposals: rebalancing is off, or an earlier machine move was skipped
 	for round, list := range moves {
 		for _, m := range list {
 			move := moveView(st, m)

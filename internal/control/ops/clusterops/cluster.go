@@ -83,10 +83,12 @@ func checkNewServer(name, zone string) error {
 	return ops.CheckZone(zone)
 }
 
-// maxCPUOvercommit leaves guests at least a hundredth of a CPU.
+// maxCPUOvercommit is the maximum number of vCPUs per CPU, which leaves each vCPU at least a
+// hundredth of a CPU.
 const maxCPUOvercommit = 100
 
-// minBalanceRate catches a rate that was given without a unit.
+// minBalanceRate is the lowest rebalancing rate, in bytes per second. It catches a rate that was
+// given without a unit.
 const minBalanceRate = 1 << 20
 
 const maxScrubInterval = 100 * 365 * 24 * time.Hour
@@ -134,8 +136,8 @@ func (s Cluster) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1
 	return s.Parts.Members.Admit(ctx, req)
 }
 
-// RenewCertificate renews the calling server's certificate. Rejecting a caller that is not a server
-// is not an internal error.
+// RenewCertificate renews the calling server's certificate. A caller that is not a server is
+// rejected, and that is not reported as an internal error.
 func (s Cluster) RenewCertificate(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
 	return s.Parts.Members.Renew(ctx, req)
 }

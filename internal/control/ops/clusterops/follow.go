@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// MaxFollowStreams limits the FollowCatalog streams of one confined server. It needs one, but the
-// streams of dead connections count until a ping fails.
+// MaxFollowStreams limits the FollowCatalog streams of one confined server. A server needs only one
+// stream, but the streams of dead connections still count until a ping fails.
 const MaxFollowStreams = 16
 
 // Catalog streams the catalog to servers that do not vote.
@@ -22,7 +22,7 @@ type Catalog struct {
 	Followers *peerlimit.Counter
 }
 
-// FollowCatalog streams the calling server's share of the catalog, and no other records.
+// FollowCatalog streams the catalog records that concern the calling server, and no others.
 func (s Catalog) FollowCatalog(ctx context.Context, stream ops.Stream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
 	if id := ops.CallerScope(ctx, s.Parts.View.State()).ConfinedTo; id != "" {
 		if !s.Followers.Acquire(id, 1, MaxFollowStreams) {

@@ -58,8 +58,8 @@ func (t *tolerance) lower(servers int, limit argonv1.SurvivabilityLimit, format 
 	}
 }
 
-// require notes the zones without which fewer than need of the given servers are up, and returns how
-// many of the servers are up.
+// require returns how many of the given servers are up. It also records each zone whose failure
+// would leave fewer than need of them up.
 func (t *tolerance) require(serverIDs []string, need int) (up int) {
 	slices.Sort(serverIDs)
 	serverIDs = slices.DeleteFunc(slices.Compact(serverIDs), func(id string) bool { return !placement.Alive(t.st, id) })
@@ -114,7 +114,8 @@ func (t *tolerance) addImage(i *argonv1.Image) {
 	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "image %s is on %s", i.GetMeta().GetName(), english.Plural(up, "server", ""))
 }
 
-// outerZone returns a server's outermost zone, named as in argonv1.Reserve.
+// outerZone returns a server's outermost zone, or "none" if it has no zone, as zones are named in
+// argonv1.SpareCapacity.
 func outerZone(s *argonv1.Server) string {
 	zone, _, _ := strings.Cut(s.GetZone(), "/")
 	return cmp.Or(zone, "none")

@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// CheckImageAccess checks, on behalf of a server that stores an image, whether a confined server
-// may fetch it.
+// CheckImageAccess returns an error unless the given confined server may fetch the image. The
+// server that stores the image calls it before sending a copy.
 func (s Images) CheckImageAccess(ctx context.Context, req *argonv1.CheckImageAccessRequest) (*argonv1.CheckImageAccessResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

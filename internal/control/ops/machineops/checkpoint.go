@@ -120,8 +120,8 @@ func stateWord(m *argonv1.Machine) string {
 	return record.FormatEnum(m.GetStatus().GetState())
 }
 
-// awaitCheckpoint waits until the checkpoint is ready and also returns true. It returns an error if
-// the checkpoint fails or is removed.
+// awaitCheckpoint waits until the checkpoint is ready and the additional condition, also, holds. It
+// returns an error if the checkpoint fails or is removed.
 func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, also func(*catalog.State) bool) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -382,8 +382,8 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 	return m, checkCanResume(st, m)
 }
 
-// ListCheckpoints lists the checkpoints of machines. A suspended machine is reported in the
-// machine's state.
+// ListCheckpoints lists the checkpoints of machines. To find out whether a machine is suspended,
+// see the machine's state instead.
 func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheckpointsRequest) (*argonv1.ListCheckpointsResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

@@ -43,7 +43,8 @@ func nextCloudInit(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 		return nil, nil
 	}
 	next = proto.CloneOf(next)
-	// The catalog, not the caller, decides which content is stored separately.
+	// Ignore the caller's revision and content ID. The catalog decides which content is stored
+	// separately.
 	next.Revision, next.ContentId = old.GetRevision(), ""
 	was, err := catalog.StripCloudInit(old)
 	if err != nil {
@@ -70,8 +71,9 @@ func checkCloudInit(machine string, b *argonv1.CloudInit) error {
 	return nil
 }
 
-// applyImageDefaults fills in the fields that the request leaves unset from the image's hints,
-// within the supported limits, and adds the default network.
+// applyImageDefaults fills in the fields that the request leaves unset from the hardware that the
+// image recommends (argonv1.MachineHints), within the supported limits. It also adds the default
+// network.
 func applyImageDefaults(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {

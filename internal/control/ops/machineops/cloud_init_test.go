@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// An image's hardware hints only supply defaults.
+// The hardware that an image recommends is used only where the request sets nothing.
 func TestHints(t *testing.T) {
 	for name, c := range map[string]struct {
 		hints *argonv1.MachineHints

@@ -13,7 +13,7 @@ import (
 func (Machines) ConvertMachineDefinition(_ context.Context, req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
 	res, err := vmimport.Convert(req)
 	if err != nil {
-		return nil, ops.Invalidf("%.500s", strings.ToValidUTF8(err.Error(), "?")) // parsers quote their input
+		return nil, ops.Invalidf("%.500s", strings.ToValidUTF8(err.Error(), "?")) // truncate and sanitize the error, because parsers quote their input
 	}
 	return res, nil
 }

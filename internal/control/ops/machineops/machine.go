@@ -32,8 +32,9 @@ func (s Machines) CreateMachine(ctx context.Context, req *argonv1.CreateMachineR
 	return s.createMachine(ctx, req, false)
 }
 
-// createMachine implements CreateMachine. If owns is true, the existing volumes were created for
-// the machine and are removed with it.
+// createMachine implements CreateMachine. If owns is true, the machine becomes the owner of the
+// existing volumes in the request, which were created for it, and they are removed together with
+// the machine.
 func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineRequest, owns bool) (*argonv1.CreateMachineResponse, error) {
 	if err := applyImageDefaults(ctx, s.Parts, m); err != nil {
 		return nil, err
@@ -110,7 +111,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := planMachineApp(p, st, txn, m, req); err != nil {
 		return nil, nil, err
 	}
-	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, an empty disk to install onto from a CD
+	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, create an empty disk for installation from a CD
 		if disk, err = volumeops.PlanCreate(p, st, txn, volumeops.CreateOptions{Name: name, Size: req.GetDiskBytes(), Replicas: req.GetReplicas(), Image: req.GetImage(), Storage: req.GetStorage(), Machine: m.GetMeta().GetId()}); err != nil {
 			return nil, nil, err
 		}

@@ -28,14 +28,14 @@ func onlyDisks(st *catalog.State, ids []string) []string {
 }
 
 // addStateVolumes creates any firmware and TPM state volumes that the machine lacks. An older UEFI
-// machine without one starts with default firmware settings on every boot.
+// machine that has no firmware volume starts with default firmware settings on every boot.
 func addStateVolumes(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, first *argonv1.Volume) error {
 	for _, medium := range hardware.Stores(m.GetSpec()) {
 		if mediumOf(st, m, medium) != nil {
 			continue
 		}
-		// The volume holds the keys to the first disk, so it gets the same replica count and
-		// storage.
+		// The volume holds the encryption keys for the first disk, so it gets the same replica
+		// count and storage constraints as that disk.
 		want := volumeops.CreateOptions{Name: mediumName(st, m, record.FormatEnum(medium)), Size: ops.MiB, Replicas: first.GetDesiredReplicas(), Storage: first.GetStorage(), Medium: medium}
 		if err := addMedium(p, st, txn, m, want); err != nil {
 			return err
@@ -57,9 +57,9 @@ func addMedium(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mac
 	return nil
 }
 
-// mediumName derives a volume name from the machine's name and what. It adds a random suffix if the
-// name is taken, which happens if a renamed or removed machine left such a volume, or the guest has
-// not yet released its previous CD.
+// mediumName returns a volume name of the form MACHINE-WHAT. It adds a random suffix if the name is
+// taken, which happens if a renamed or removed machine left such a volume, or the guest has not yet
+// released its previous CD.
 func mediumName(st *catalog.State, m *argonv1.Machine, what string) string {
 	name := strings.TrimRight(fmt.Sprintf("%.40s-%.15s", m.GetMeta().GetName(), what), "-")
 	if _, taken := ops.ByName(&st.Volumes, name); taken {

@@ -42,7 +42,7 @@ func applyNetworkRequest(st *catalog.State, m, old *argonv1.Machine, req *argonv
 			return false, ops.Errorf(ops.ReasonUnsuitable, "%s is not in network %s", ops.Resource{Kind: "machine", Name: name}, left).
 				Suggest(ops.Remedy(ops.ActionShow, "machine", name))
 		}
-		if again := slices.IndexFunc(joins, is); again >= 0 { // leave and rejoin: a new address in the same slot
+		if again := slices.IndexFunc(joins, is); again >= 0 { // leaving and rejoining a network gives the interface a new address but keeps its position
 			if m.GetAssignment().GetServerId() == "" {
 				joins[again].Mac = cmp.Or(joins[again].GetMac(), list[i].GetMac())
 			}

@@ -131,14 +131,14 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	return hardware.Check(s.GetModel())
 }
 
-// unmaskableFields maps the spec fields that an update mask cannot change to the way to change
-// them.
+// unmaskableFields maps each spec field that an update mask cannot change to the request fields or
+// method to use instead, for the error message.
 var unmaskableFields = map[string]string{
 	"volume_ids": "attach, detach and boot", "ports": "publish and unpublish", "cloud_init": "SetCloudInit",
 }
 
-// setSpec copies the fields that mask names from to into s. A nil mask selects all populated fields
-// of to.
+// setSpec copies the fields that mask selects from the new spec, to, into s. A nil mask selects all
+// populated fields of the new spec.
 func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMask) error {
 	paths := mask.GetPaths()
 	if mask == nil {

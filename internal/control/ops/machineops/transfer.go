@@ -61,7 +61,8 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 	return stream.Send(&argonv1.ImportMachineResponse{Phase: "done", Machine: view, Warnings: warnings})
 }
 
-// checkImport rejects, before the upload, a request that would fail afterwards.
+// checkImport validates an import request in advance, so that a bad request fails before the files
+// are uploaded.
 func checkImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
@@ -328,8 +329,8 @@ func dropVolumes(ctx context.Context, p *ops.Parts, names []string) error {
 	})
 }
 
-// ExportMachine streams a stopped machine's disks as one file. If the machine is started in the
-// meantime, it takes over its disks and the export is aborted.
+// ExportMachine streams a stopped machine's disks as one file. If the machine is started during the
+// export, the machine takes over the disks and the export is aborted.
 func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRequest, stream ops.Sender[argonv1.ExportMachineResponse]) error {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

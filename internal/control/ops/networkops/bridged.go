@@ -128,7 +128,7 @@ func checkAddresses(st *catalog.State, is ops.Resource, lan *argonv1.Bridged) er
 	taken, whose := takenSubnets(st)
 	for i, other := range taken {
 		switch {
-		case whose[i] == is.String(): // This is the existing network's own subnet.
+		case whose[i] == is.String(): // Skip the subnet of the network that is being checked.
 		case other.IsSingleIP() && r.Contains(other.Addr()): // Servers may be in the subnet, but not in the range.
 			return ops.Errorf(ops.ReasonInUse, "%s: %s has %s, which is in the range %s: choose another range", is, whose[i], other.Addr(), r)
 		case !other.IsSingleIP() && p.Overlaps(other):
@@ -160,8 +160,9 @@ func checkPeer(is ops.Resource, lan *argonv1.Bridged) error {
 	return nil
 }
 
-// checkFreeInBridged rejects an address for a non-machine resource if a machine in the bridged
-// network has it or may be assigned it.
+// checkFreeInBridged returns an error if an address that is requested for a resource other than a
+// machine, such as a floating IP, belongs to a machine in the bridged network or could be assigned
+// to one.
 func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, a netip.Addr) error {
 	if r := record.Range(n); r.Contains(a) {
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)

@@ -11,8 +11,8 @@ import (
 // unencryptedWarning is shown for every overlay network without encryption.
 const unencryptedWarning = "not encrypted: a host on the servers' network can read this network's traffic and inject packets"
 
-// planEncryption decides whether servers encrypt a network's traffic. In-kernel encryption is
-// cheap, so it is the default if every server supports it.
+// planEncryption decides whether servers encrypt a network's traffic. Encryption is the default if
+// every server can encrypt in the kernel, where it is cheap.
 func planEncryption(st *catalog.State, name string, overlay *argonv1.Overlay) error {
 	kernels := true
 	for _, s := range ops.SortedRecords(&st.Servers) {

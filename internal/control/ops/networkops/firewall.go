@@ -30,7 +30,8 @@ func (s Firewall) CreateFirewallRule(ctx context.Context, req *argonv1.CreateFir
 	view, err := s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) (*argonv1.FirewallRule, error) {
 		r, err := planRule(st, req)
 		if err == nil {
-			// Serialize with joining servers on the oldest server's record; see planNetwork.
+			// Write the oldest server's record, so that this transaction conflicts with a server
+			// that is joining; see planNetwork.
 			txn.Create(r).Put(proto.CloneOf(ops.OldestServer(st)))
 		}
 		return r, err

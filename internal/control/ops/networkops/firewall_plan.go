@@ -17,7 +17,8 @@ import (
 
 const (
 	maxPriority = 1_000_000
-	// priorityStep leaves gaps for inserting rules.
+	// priorityStep is the spacing of automatically assigned priorities, which leaves gaps for
+	// inserting rules.
 	priorityStep = 10
 	maxRulePeers = 64
 	maxRanges    = 32

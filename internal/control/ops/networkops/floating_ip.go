@@ -37,8 +37,9 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 		if err != nil {
 			return nil, err
 		}
-		// See planTarget for m. The oldest server's record serializes this with a new network whose
-		// subnet contains the address.
+		// Writing m makes this transaction conflict with changes to the target machine; see
+		// planTarget. Writing the oldest server's record makes it conflict with the creation of a
+		// network whose subnet contains the address.
 		txn.Create(a).Put(m).Put(proto.CloneOf(ops.OldestServer(st)))
 		return a, nil
 	})

@@ -29,8 +29,8 @@ type Networks struct {
 	Parts *ops.Parts
 }
 
-// CreateNetwork returns once the network is recorded. A server sets up its part of the network when
-// it gets a machine in it.
+// CreateNetwork returns once the network is recorded. A server configures the network locally when
+// a machine in that network is assigned to it.
 func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkRequest) (*argonv1.CreateNetworkResponse, error) {
 	var n *argonv1.Network
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {

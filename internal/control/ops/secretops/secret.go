@@ -120,7 +120,7 @@ func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretV
 const keptValues = 8
 
 // withLatest returns a new revision of an app that uses a secret's latest version, or nil if the
-// app already does. An app that was rolled back may not.
+// app already uses that version. An app that was rolled back may still use an older version.
 func withLatest(g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
 	g = proto.CloneOf(g)
 	old := proto.CloneOf(g.GetSpec())
@@ -218,7 +218,8 @@ func (s Secrets) FetchSecretKey(_ context.Context, req *argonv1.FetchSecretKeyRe
 
 // FetchSecretValue returns the value of a secret that the machine in the request uses.
 func (s Secrets) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretValueRequest) (*argonv1.FetchSecretValueResponse, error) {
-	// The view is enough for a fixed version, so containers restart while there is no quorum.
+	// A request for a specific version can be answered from the cached view, so that containers can
+	// restart without quorum.
 	st := s.Parts.View.State()
 	if req.GetVersion() == 0 || !usesSecret(st, req) {
 		var err error

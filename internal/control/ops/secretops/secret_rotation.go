@@ -38,9 +38,10 @@ func (s Secrets) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretK
 	return err
 }
 
-// beginRotation creates the next key unless a rotation is already in progress. A pending key that
-// was lost with the only server that had it is abandoned. beginRotation returns the ID of the key
-// that is being replaced. was is the ID that the caller expects.
+// beginRotation creates the next key unless a rotation is already in progress, and returns the ID
+// of the key that is being replaced. If was is not empty, a rotation starts only if was is the ID
+// of that key. If a pending key was lost together with the only server that had it, beginRotation
+// abandons it and creates another.
 func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, err error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {

@@ -154,8 +154,9 @@ func (s Host) writeLog(ctx context.Context, w io.Writer) error {
 	})
 }
 
-// recordFiles returns the cluster's records, one JSON object per line. It uses this server's view,
-// because a stale view may be the fault under investigation.
+// recordFiles returns the files that hold the cluster's records, one JSON object per line. It reads
+// this server's cached view rather than the store, because a stale view may be the fault under
+// investigation.
 func recordFiles(p *ops.Parts) []diagnosticFile {
 	st := p.View.State()
 	return []diagnosticFile{

@@ -17,8 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// This file adds disks and adopts the replicas on them. The server with the disk only inspects and attaches
-// it. The server that received the request has the whole catalog, and decides about the replicas.
+// This file adds a disk to a server and adopts the replicas that are already on it, which means
+// recording them in their volumes. The server that has the disk only inspects and attaches it. The
+// server that received the request decides which replicas to adopt, because it has the whole
+// catalog.
 
 // AddDisk returns when the disk is recorded and its replicas are adopted. If it is interrupted after the
 // disk was attached, repeating it adopts the remaining replicas.
@@ -146,18 +148,20 @@ func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *arg
 	return lines, nil
 }
 
-// adoption plans the adoption of the replicas on one disk. It has no effects.
+// adoption plans the adoption of the replicas on one disk. It has no side effects.
 type adoption struct {
 	st             *catalog.State
 	parts          *ops.Parts
 	serverID, disk string
 }
 
-// confined reports whether the disk's server is untrusted. Its report of the disk could be forged to gain
-// access to foreign volumes, so that report never changes a record.
+// confined reports whether the disk's server is confined, and therefore untrusted. Such a server
+// could forge its report of the disk's contents to gain access to other volumes, so the report
+// never changes a record.
 func (a adoption) confined() bool { return record.Confined(a.st.Servers.Get(a.serverID)) }
 
-// checkOwner refuses a disk that another server still uses, and another server's data on a confined server.
+// checkOwner returns an error if another server still uses the disk, or if a confined server is
+// adding a disk that holds another server's replicas.
 func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 	label := disk.GetLabel()
 	if label == nil || label.GetServerId() == a.serverID {

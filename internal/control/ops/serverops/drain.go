@@ -130,8 +130,9 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	return nil
 }
 
-// refuseDowntime refuses a drain that could never complete, because switching the server off would cost
-// quorum or data availability however long the drain waits. next is the server with its drain set.
+// refuseDowntime rejects a drain that could never complete, because powering off the server would
+// lose quorum or make data unavailable no matter how long the drain waits. next is the server with
+// its drain set.
 func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
 	drain := next.GetDrain()
 	var lasting []string

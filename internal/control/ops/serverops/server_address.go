@@ -82,7 +82,8 @@ func (s Host) DiscoverServers(ctx context.Context, req *argonv1.DiscoverServersR
 	return &argonv1.DiscoverServersResponse{Discovered: met}, nil
 }
 
-// Introduce handles an introduction from another server. It works without a catalog.
+// Introduce accepts the endpoint that the calling server announces, and returns the known endpoints
+// of other servers. It works without a catalog.
 func (s Host) Introduce(ctx context.Context, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	res, err := s.Local.Introduce(ops.CallerFrom(ctx), req)
 	if err != nil {

@@ -30,7 +30,7 @@ func newDeviceWriter(d volume.Device) *deviceWriter {
 	return w
 }
 
-// put starts writing a record. It returns the errors of earlier writes.
+// put starts an asynchronous write of a record. It returns the errors of earlier writes.
 func (w *deviceWriter) put(r stream.Record) error {
 	buf := <-w.slots
 	if err := w.failure(); err != nil {

@@ -19,7 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// These labels mark a volume that is being imported and record the origin of an imported snapshot.
+// labelImporting marks a volume that is being imported. labelOrigin records which snapshot an
+// imported snapshot is a copy of.
 const (
 	labelImporting = "argon/importing"
 	labelOrigin    = "argon/origin"
@@ -128,8 +129,8 @@ func (i *importer) checkNameAvailable(ctx context.Context) error {
 	return nil
 }
 
-// createAndFill creates a volume and calls write to fill it. The volume is unavailable to other
-// users until then, and is removed on failure.
+// createAndFill creates a volume and calls write to fill it. Nothing else can use the volume until
+// write has returned. On failure, the volume is removed.
 func (i *importer) createAndFill(ctx context.Context, size uint64, write func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
 	run, err := CurrentDaemonRun(ctx, i.Parts)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// VolumeLosses lists the snapshots and checkpoints that are lost with a volume.
+// VolumeLosses lists the snapshots and checkpoints that would be lost if the volume were removed.
 func VolumeLosses(st *catalog.State, v *argonv1.Volume) (losses []string) {
 	for _, s := range v.GetSnapshots() {
 		if s.GetRemoving() || s.GetTemporaryFor() != nil {
@@ -23,7 +23,7 @@ func VolumeLosses(st *catalog.State, v *argonv1.Volume) (losses []string) {
 	return losses
 }
 
-// snapshotLosses lists the checkpoints that cannot be resumed without a snapshot.
+// snapshotLosses lists the checkpoints that could no longer be resumed if snapshot s were removed.
 func snapshotLosses(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) []string {
 	id := v.GetMeta().GetId()
 	return checkpointLosses(slices.DeleteFunc(slices.Collect(st.CheckpointsWith(id)), func(c *argonv1.Checkpoint) bool {
@@ -31,7 +31,8 @@ func snapshotLosses(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) [
 	}))
 }
 
-// MachineLosses lists the checkpoints that are lost with a machine or an app instance.
+// MachineLosses lists the checkpoints that would be lost if the machine or app instance were
+// removed.
 func MachineLosses(st *catalog.State, m *argonv1.Machine) []string {
 	return checkpointLosses(slices.Collect(st.CheckpointsOf(m.GetMeta().GetId())))
 }

@@ -17,8 +17,8 @@ const freezeLimit = 30 * time.Second
 // errFreezeEnded reports that a guest was thawed before the caller released the freeze.
 var errFreezeEnded = errors.New("guest file system freeze ended early")
 
-// Freezer lets one call at a time freeze each guest of this server. Freezes do not nest: the
-// first thaw would end them all. It is safe for concurrent use.
+// Freezer serializes the file system freezes of each guest on this server. Freezes do not nest, so
+// if two overlapped, the first thaw would end both. A Freezer is safe for concurrent use.
 type Freezer struct {
 	Limit time.Duration
 
@@ -55,7 +55,7 @@ func (fr *Freezer) lock(ctx context.Context, machineID string) (unlock func(), e
 	}
 }
 
-// freeze is a freeze of a guest's file systems that is in force.
+// freeze represents an active freeze of a guest's file systems.
 type freeze struct {
 	// Ended is closed when the guest may have been thawed.
 	Ended <-chan struct{}
@@ -63,7 +63,8 @@ type freeze struct {
 	Release func() (held bool)
 }
 
-// holdFreeze runs hold in a goroutine. hold returns when its context ends or the freeze does.
+// holdFreeze returns a freeze that lasts until hold returns. It runs hold, and then thaw, in a new
+// goroutine. hold must return when its context is done or the guest has been thawed.
 func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(context.Context), thaw func()) freeze {
 	ended := make(chan struct{})
 	var holding sync.WaitGroup
@@ -86,8 +87,8 @@ func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(contex
 }
 
 // WithFrozen runs do with the machine's file systems frozen if its guest has an agent, and without
-// a freeze otherwise. err is the error from do. notQuiet, if non-nil, explains why the file systems
-// were not frozen for the whole call.
+// a freeze otherwise. err is the error from do. freezeErr, if non-nil, explains why the file
+// systems were not frozen for the whole call.
 func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Machine, do func() error) (notQuiet, err error) {
 	var f freeze
 	switch m.GetAssignment().GetServerId() {

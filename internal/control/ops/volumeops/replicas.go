@@ -16,7 +16,8 @@ import (
 // This file changes the replica count of volumes. Only the desired count is recorded: the controller
 // adds replicas, and removes one only while enough others are in sync.
 
-// maxVolumesPerChange keeps a change of many volumes within one catalog transaction.
+// maxVolumesPerChange is the maximum number of volumes that one request may change, so that the
+// change fits in one catalog transaction.
 const maxVolumesPerChange = 900
 
 // setReplicas sets a volume's replica count. It refuses a count that the volume's placement
@@ -126,7 +127,7 @@ func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (
 	return found
 }
 
-// setReplicas drafts a new replica count for each volume whose count differs.
+// setReplicas sets the replica count in the draft of each volume that has a different count.
 func (d Drafts) setReplicas(st *catalog.State, volumes []*argonv1.Volume, replicas uint32) error {
 	for _, v := range volumes {
 		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {

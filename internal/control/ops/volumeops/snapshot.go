@@ -24,8 +24,9 @@ import (
 
 const (
 	// MaxSnapshots is the maximum number of snapshots per volume. Each snapshot makes reads
-	// slightly more expensive. A replica stores 100 snapshots in 128 layers, some of which may
-	// belong to removed snapshots that have not been compacted yet.
+	// slightly more expensive. The limit is below what a replica supports, which is 100 snapshots
+	// in 128 layers. Some of those layers may belong to removed snapshots that have not been
+	// compacted yet.
 	MaxSnapshots = 96
 	// snapshotTimeout bounds how long a call waits for its snapshot.
 	snapshotTimeout = 2 * time.Minute

@@ -24,8 +24,9 @@ type snapshotSet struct {
 // takeSnapshots snapshots a volume, or all volumes of a machine with its file systems frozen if
 // possible. The snapshots are temporary unless run is nil.
 //
-// A snapshot is recorded as crash-consistent, and becomes quiesced only after the freeze is known
-// to have outlasted it. An interruption therefore never overstates the consistency.
+// A snapshot is first recorded as crash-consistent. It is marked as quiesced only once it is known
+// that the file systems stayed frozen until it was taken. If the call is interrupted, the record
+// therefore never overstates the snapshot's consistency.
 func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (set snapshotSet, err error) {
 	take := func() (err error) {
 		if set.ids, err = requestSnapshots(ctx, p, req, run); err == nil {
@@ -38,7 +39,7 @@ func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *arg
 		return set, err
 	}
 	m, ok := ops.ByName(&st.Machines, req.GetMachine())
-	if !ok { // a volume, or an unknown machine, which take reports
+	if !ok { // the request names a volume, or an unknown machine; take returns the error for the latter
 		err = take()
 		return set, err
 	}

@@ -119,10 +119,10 @@ func descendants(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume)
 	return found
 }
 
-// inheritStorage returns a descendant's placement constraints after its ancestor's server labels
-// change from was to now. No label is removed, because it may have been set on the descendant
-// explicitly. If one of the descendant's own labels conflicts with a new one, it is returned as
-// own.
+// inheritStorage returns a descendant's placement constraints after the server labels that its
+// ancestor requires change from was to now. No label is removed, because it may have been set on
+// the descendant explicitly. If one of the descendant's own labels conflicts with a new label, the
+// result own holds the descendant's label as key=value.
 func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
 	next = &argonv1.Storage{ServerLabels: map[string]string{}}
 	proto.Merge(next, has)

@@ -12,11 +12,13 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file manages records that a call needs only while it runs. The handler removes them.
-// They name the daemon run that made them, so that the controller removes them after a crash.
+// This file manages temporary records, which an API call needs only while it runs. The call's
+// handler removes them. Each record holds the run ID of the daemon process that created it, so that
+// the controller can remove the record if that process crashes.
 
-// CurrentDaemonRun identifies this daemon in temporary records. It waits until the server's lease names
-// this run: before that, the controller would take the records for abandoned.
+// CurrentDaemonRun returns the value that identifies this daemon process in temporary records. It
+// waits until the server's lease carries this process's run ID. Before that, the controller would
+// treat the records as abandoned.
 func CurrentDaemonRun(ctx context.Context, p *ops.Parts) (*argonv1.DaemonRun, error) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
@@ -27,8 +29,8 @@ func CurrentDaemonRun(ctx context.Context, p *ops.Parts) (*argonv1.DaemonRun, er
 	return &argonv1.DaemonRun{ServerId: p.ServerID, RunId: p.RunID}, err
 }
 
-// TemporarySnapshot takes a snapshot of a volume, or of all volumes of a machine, whose name begins
-// with purpose. The caller must call remove unless there is an error.
+// TemporarySnapshot takes a snapshot of a volume, or of all volumes of a machine. The snapshot's
+// name starts with purpose. Unless there is an error, the caller must call remove.
 func TemporarySnapshot(ctx context.Context, p *ops.Parts, freezer *Freezer, volume, machine, purpose string) (name string, remove func(), err error) {
 	run, err := CurrentDaemonRun(ctx, p)
 	if err != nil {
@@ -49,7 +51,7 @@ func TemporarySnapshot(ctx context.Context, p *ops.Parts, freezer *Freezer, volu
 }
 
 // removeTemporarySnapshots removes the snapshots that are still temporary, even if ctx is done. A
-// snapshot with clones is removed once they have been flattened.
+// snapshot with clones is removed once the clones have been flattened.
 func removeTemporarySnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32) error {
 	if len(ids) == 0 {
 		return nil
@@ -71,8 +73,9 @@ func removeTemporarySnapshots(ctx context.Context, p *ops.Parts, ids map[string]
 	})
 }
 
-// WithSnapshotKept returns a copy of st in which a volume's snapshot is no longer temporary. A
-// clone that is planned from that state writes the change with its parent.
+// WithSnapshotKept returns a copy of st in which a volume's snapshot is no longer temporary. If a
+// clone is planned from the returned state, its transaction rewrites the parent volume's record and
+// so makes the snapshot permanent.
 func WithSnapshotKept(st *catalog.State, v *argonv1.Volume, name string) *catalog.State {
 	v = proto.CloneOf(v)
 	s := snapshotOf(v, name)

@@ -74,13 +74,14 @@ type CreateOptions struct {
 	Image            string
 	Parent, Snapshot string
 	labels           map[string]string
-	// trust is the operator's consent to mount the clone for containers. untrusted means that an
+	// trust is the operator's consent to mount the clone for containers. Untrusted is set if an
 	// import or a machine is about to write to the volume.
 	trust, Untrusted bool
 	protected        bool
 	// Flatten makes a clone copy its base in the background.
 	Flatten bool
-	// TemporaryFor is set for a volume that an import fills.
+	// TemporaryFor identifies the daemon run that is importing data into the volume. It is nil for
+	// other volumes.
 	TemporaryFor *argonv1.DaemonRun
 	// Machine is the ID of the owning machine. The volume is created and removed with it.
 	Machine string
@@ -206,7 +207,8 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 	return never, nil
 }
 
-// requireCapability returns an error for the operation what unless the volume's store supports it.
+// requireCapability returns an error if supported is false, meaning that the volume's store lacks a
+// capability. what names the operation for the error message.
 func requireCapability(v *argonv1.Volume, supported bool, what string) error {
 	if !supported {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a local volume, which supports neither replication nor snapshots", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})

@@ -13,7 +13,7 @@ import (
 
 const untrusted = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
 
-// TrustVolume records an operator's consent that servers mount the volume for containers.
+// TrustVolume records an operator's consent for servers to mount the volume for containers.
 func (s Volumes) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeRequest) (*argonv1.TrustVolumeResponse, error) {
 	view, err := s.updateVolume(ctx, req, planTrust)
 	if err != nil {
@@ -41,7 +41,8 @@ func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	return nil
 }
 
-// initialTrust returns the trust of a new volume. A clone of a snapshot inherits it from the parent.
+// initialTrust returns the trust state of a new volume. A clone of a snapshot inherits the state of
+// its parent volume.
 func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, error) {
 	parent, isClone := ops.ByName(&st.Volumes, want.Parent)
 	switch {

@@ -9,10 +9,12 @@ import (
 )
 
 const (
-	// MinWorth is the minimum worth of a move, as a fraction of a server. The source's utilization
-	// before the move must exceed the target's after it by more than this.
+	// MinWorth is the minimum worth of a move (see the package comment), as a fraction of a server.
+	// A move is made only if the source's utilization before the move exceeds the target's
+	// utilization after the move by more than MinWorth.
 	MinWorth = 0.05
-	// localityWorth is the worth of running a machine on a server that has its volumes.
+	// localityWorth is the bonus added to a move's worth for running a machine on a server that has
+	// its volumes.
 	localityWorth = 0.1
 )
 
@@ -25,7 +27,8 @@ type Move struct {
 	Image   *argonv1.Image
 	// From and To are server IDs.
 	From, To string
-	// Worth is defined in the package comment. Bytes is the amount of data to copy.
+	// Worth is the move's benefit relative to its size; see the package comment. Bytes is the
+	// amount of data to copy.
 	Worth float64
 	Bytes uint64
 	// FixesRule is the placement rule that the move satisfies, regardless of its gain: "zones",
@@ -65,9 +68,9 @@ func Find(l *placement.Ledger, o Options) []Move {
 	return moves[0]
 }
 
-// Forecast runs Find in rounds, each of which allows more workloads to move. A round's moves assume
-// that those of the earlier rounds were made, so a move that will not be made displaces no other.
-// scores holds the score after each round.
+// Forecast runs Find in rounds, each of which allows more workloads to move. Each round assumes
+// that the moves of the earlier rounds were made, so a move that only a later round allows cannot
+// displace a move of an earlier round. scores holds the score after each round.
 func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move, scores []float64) {
 	b := newBalance(l, Options{})
 	for _, o := range rounds {
@@ -93,11 +96,12 @@ type balance struct {
 	work    map[string]float64
 	usage   map[string]*argonv1.WorkloadUsage
 	traffic *Traffic
-	// barred maps a source zone to the indexes of the servers that cannot receive from it now.
+	// barred maps a source zone to the indexes of the servers that cannot accept a move from that
+	// zone now.
 	barred map[string][]int
-	// planned holds the objects for which a move was found, and the apps of those that are
-	// instances. It also holds the placement rules of migrating machines, whose new locations are
-	// not in the ledger yet.
+	// planned holds the keys that are excluded from further moves: each object for which a move was
+	// found or, for an app instance, its app. It also holds the placement rules of migrating
+	// machines, whose new locations are not in the ledger yet.
 	planned map[string]bool
 	// zones caches the result of openZones.
 	zones []string
@@ -151,7 +155,7 @@ func (b *balance) applyPendingMoves() {
 		case m.Machine != nil:
 			b.add(m.From, b.ofMachine(m.Machine, m.From), -1)
 			comes := b.ofMachine(m.Machine, m.To)
-			comes[cpus], comes[memory] = 0, 0 // These are already allocated, but actual usage cannot be measured at the target yet.
+			comes[cpus], comes[memory] = 0, 0 // The ledger already counts these allocations at the target. Add only the usage, which cannot be measured there yet.
 			b.add(m.To, comes, 1)
 			for _, key := range rulesOf(m.Machine) {
 				b.planned[key] = true
@@ -252,8 +256,8 @@ func (b *balance) applyMove(m Move) {
 	b.traffic.Add(m)
 	clear(b.barred)
 	if b.Limits != (Limits{}) {
-		// The ledger is about to contain a hypothetical record, from which no further move may be
-		// derived.
+		// The ledger is about to hold a simulated record for this object. Do not plan another move
+		// based on that record.
 		b.planned[cmp.Or(unitOf(m.Machine), m.Volume.GetMeta().GetId(), m.Image.GetMeta().GetId())] = true
 	}
 	switch {

@@ -18,7 +18,7 @@ import (
 
 const gib = 1 << 30
 
-// world is a test cluster. Names double as IDs.
+// testCluster is the catalog state of a test cluster. Names double as IDs.
 type world struct{ *catalog.State }
 
 func newWorld() world { return world{catalog.NewState()} }
@@ -336,7 +336,8 @@ func (w world) check(t *rapid.T, m Move) {
 	if slices.Contains(homes, m.To) {
 		t.Fatalf("%+v targets a server that already has a copy", m)
 	}
-	// The number of halls takes precedence over the number of racks.
+	// Compare top-level zones (depth 1) first, because they take precedence over their subzones
+	// (depth 2).
 	for depth := 1; depth <= 2; depth++ {
 		was, is := w.zones(homes, "", "", depth), w.zones(homes, m.From, m.To, depth)
 		if is > was {
@@ -369,8 +370,8 @@ func (w world) checkMachineRules(t *rapid.T, m Move) {
 	}
 }
 
-// zones counts the zones of the given servers, comparing the first depth path elements and
-// replacing from with to.
+// zones counts the distinct zones of the servers in homes, after replacing the server from with the
+// server to. Only the first depth elements of each zone path are compared.
 func (w world) zones(homes []string, from, to string, depth int) int {
 	in := map[string]bool{}
 	for _, id := range homes {

@@ -8,10 +8,10 @@
 //
 // Each server has a utilization for CPU, memory and disk, both as allocated and as used, and for
 // its NIC. The sum of the squares of all utilizations is lowest when the servers are evenly loaded.
-// A move's gain is the reduction of that sum. Bringing a machine closer to its data also counts. A
-// move's worth is its gain divided by the fraction of a server that it moves. A machine with twice
-// the memory must therefore gain twice as much, and more if it writes heavily during the migration.
-// A move that is worth less than [MinWorth] is not made.
+// A move's gain is the reduction of that sum, plus a bonus if the move brings a machine closer to
+// its data. A move's worth is its gain divided by its size, measured as a fraction of a server. A
+// machine with twice the memory must therefore gain twice as much, and more if it writes heavily
+// during the migration. A move that is worth less than [MinWorth] is not made.
 //
 // Placement rules take precedence over that sum. A move that improves zone spread, anti-affinity or
 // affinity is made regardless of its gain, and a move that worsens them is never made.

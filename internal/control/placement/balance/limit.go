@@ -61,7 +61,8 @@ func (t *Traffic) zone(serverID string) string { return t.st.Servers.Get(serverI
 // primary.
 func (m Move) sender() string { return cmp.Or(m.Volume.GetAttachment().GetServerId(), m.From) }
 
-// links returns the zones that traffic leaves and enters between two zones.
+// links returns the zones whose uplinks carry traffic between two zones: every zone that contains
+// one end but not the other.
 func links(from, to string) (zones []string) {
 	for _, ends := range [][2]string{{from, to}, {to, from}} {
 		for zone := ends[0]; zone != "" && !strings.HasPrefix(ends[1]+"/", zone+"/"); zone = zone[:max(0, strings.LastIndexByte(zone, '/'))] {
@@ -81,7 +82,8 @@ func (b *balance) fullServers() (places []int) {
 	return places
 }
 
-// barredFor returns the sorted indexes of the servers to which sender must not send now.
+// blockedTargets returns the sorted indexes of the servers to which sender may not move data now,
+// because of a concurrency or rate limit.
 func (b *balance) barredFor(sender string) []int {
 	from := b.zone(sender)
 	if places, known := b.barred[from]; known {

@@ -32,8 +32,9 @@ func (b *balance) machines(from string) (found []moveCandidate) {
 	return found
 }
 
-// unitOf returns the ID of the unit that may start only one move at a time: the machine itself, or
-// its app, which may be able to spare only one instance.
+// unitOf returns the ID under which a machine is limited to one move at a time. For an app instance
+// it is the app's ID, because the app may be able to spare only one instance. Otherwise it is the
+// machine's ID.
 func unitOf(m *argonv1.Machine) string {
 	return cmp.Or(m.GetInstanceOf().GetAppId(), m.GetMeta().GetId())
 }

@@ -54,8 +54,8 @@ func BenchmarkPeers(b *testing.B) {
 
 // proxmox emulates the Proxmox VE 9.2 scheduler (proxmox-resource-scheduling, scheduler.rs): it
 // repeatedly performs the migration that minimizes the load imbalance. A server's load is the mean
-// of its CPU and memory utilization. Unlike the original, it also starts at an imbalance below 30%
-// and makes moves that gain less than a tenth.
+// of its CPU and memory utilization. Unlike the original, the emulation has no thresholds: it also
+// runs when the imbalance is below 30%, and also makes moves that improve it by less than 10%.
 func (w world) proxmox() (moved int) {
 	for {
 		st := w.Relink()
@@ -119,8 +119,8 @@ func (e *moveCost) add(m Move) {
 
 func size(bytes uint64) string { return fmt.Sprintf("%d GiB", bytes>>30) }
 
-// peerWorld returns a cluster with randomly placed machines of different sizes, plus some added
-// empty servers.
+// comparisonCluster returns a cluster with randomly placed machines of different sizes, plus the
+// given number of added empty servers.
 func peerWorld(servers, added, each int) world {
 	w, r := newWorld(), rand.New(rand.NewPCG(1, uint64(servers)))
 	name := func(i int) string { return fmt.Sprintf("s%03d", i) }

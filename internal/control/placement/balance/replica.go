@@ -90,7 +90,8 @@ func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to strin
 	return worth
 }
 
-// crowded reports whether server to is topologically closer to the others than server from is.
+// moreCrowded reports whether a replica would be topologically closer to the servers in others if
+// it were on server to than on server from.
 func (b *balance) crowded(to, from string, others []string) bool {
 	var zones []string
 	for _, id := range others {
@@ -110,8 +111,8 @@ func (b *balance) localityGain(v *argonv1.Volume) (worth float64) {
 	return worth
 }
 
-// localityValue returns the value of a volume's replica on a server to the machines that use the
-// volume there.
+// localityValue returns the benefit of having a volume's replica on a server, for the machines on
+// that server that use the volume.
 func (b *balance) localityValue(v *argonv1.Volume, serverID string) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if m.GetAssignment().GetServerId() == serverID {

@@ -15,7 +15,8 @@ import (
 const (
 	// objectEffort is the cost of the initial evaluation of a machine, replica or image.
 	objectEffort = 100
-	// betterEffort is the budget for improving on the first move found for a server.
+	// betterEffort is the budget for finding a better move off a server once a first move has been
+	// found.
 	betterEffort = 10_000
 	// stepEffort is the budget of one Search step, which may delay a failover. previewEffort is the
 	// budget of a preview for an operator.
@@ -37,8 +38,9 @@ type Search struct {
 	changed bool
 }
 
-// Step is like Find, but stops when the budget of one step is spent. even reports that the search
-// has visited all servers and that no move was found or in flight during that pass.
+// Step is like Find, but stops when the budget of one step is spent. even reports that the cluster
+// is balanced: the search has visited all servers, and no move was found or in flight during that
+// pass.
 func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) {
 	b := newBalance(l, o)
 	moves, through := b.search(s, stepEffort)
@@ -50,8 +52,8 @@ func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) 
 	return moves, even
 }
 
-// moveCandidate is an object that might be better placed elsewhere, with an optimistic estimate of
-// the gain and a function that finds the actual move.
+// moveCandidate is a machine, replica or image copy that might be better placed elsewhere. estimate
+// is an upper bound on the gain, and try finds the actual move.
 type moveCandidate struct {
 	estimate float64
 	try      func() (Move, bool)
@@ -85,7 +87,7 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 			fullness = b.fullness()
 		case s.at == "":
 			passed[i] = true
-			if len(b.barredFor(from)) == 0 { // otherwise a limit may be the only obstacle
+			if len(b.barredFor(from)) == 0 { // Mark the server as exhausted only if no limit blocked a target, since a limit may have been the only obstacle.
 				s.exhausted[from] = true
 			}
 		}
@@ -154,7 +156,8 @@ func (b *balance) fullness() []float64 {
 	return fullness
 }
 
-// fullest returns the index of the fullest server not yet passed, or -1 if none remains.
+// fullest returns the index of the fullest server that is not marked in passed, or -1 if none
+// remains.
 func fullest(fullness []float64, passed []bool) int {
 	place, most := -1, -1.0
 	for i, x := range fullness {

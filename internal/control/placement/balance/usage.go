@@ -26,9 +26,10 @@ func (b *balance) usageOf(m *argonv1.Machine) *argonv1.WorkloadUsage {
 	return nil
 }
 
-// recount returns a server's utilization based on the machines assigned to it now rather than those
-// in its last report. Otherwise machines would keep leaving because of a load that left with the
-// first one. It is too expensive to run for all servers.
+// recount returns a server's utilization, computed from the machines that are assigned to it now
+// rather than from those in its last usage report. With the stale report, the server would still
+// look overloaded after a busy machine had left, and more machines would be moved off it. recount
+// is too expensive to run for all servers.
 func (b *balance) recount(serverID string) share {
 	i := b.indexByID[serverID]
 	if l := &b.loads[i]; !b.recounted[i] {
@@ -49,8 +50,9 @@ func (b *balance) recount(serverID string) share {
 }
 
 // idlest returns the server with the lowest load, weighted by the resources that the machine uses.
-// It skips the machine's own server and the indexes in but, which must be sorted. Placement would
-// not find this server, because it uses allocations rather than usage.
+// It skips the machine's own server and the server indexes in the sorted slice but. Ordinary
+// placement would not find this server, because placement considers allocations rather than
+// measured usage.
 func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID string) {
 	takes, own, least := b.ofMachine(m, from), b.indexByID[from], 0.0
 	for i := range b.loads {

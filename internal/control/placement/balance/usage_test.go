@@ -37,8 +37,8 @@ func TestMeasuredUsageCounts(t *testing.T) {
 	}
 }
 
-// Among otherwise equal machines, the one with the lowest write rate moves, and likewise for
-// replicas. Nothing moves that is written faster than it can be copied.
+// Among otherwise equal machines, the machine with the lowest write rate moves, and likewise for
+// replicas. A machine or replica does not move if it is written faster than it can be copied.
 func TestWritesCost(t *testing.T) {
 	for want, rates := range map[string][]uint64{"2": {2e8, 3e8, 1e8, 2e8}, "": {1e9, 1e9, 1e9, 1e9}} {
 		w := newWorld()

@@ -23,8 +23,8 @@ const (
 	maxSubzones = 3
 )
 
-// canSpread reports whether some zone would put the replica on from further from the volume's other
-// replicas.
+// canSpread reports whether moving the volume's replica from the given server to another zone could
+// put it further from the volume's other replicas.
 func (b *balance) canSpread(v *argonv1.Volume, from string) bool {
 	if len(b.openZones()) == 0 || len(b.zones) == 1 && b.zones[0] == b.zone(from) {
 		return false

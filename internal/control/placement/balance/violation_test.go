@@ -53,7 +53,7 @@ func TestASmallZoneIsNotFilledUp(t *testing.T) {
 	}
 }
 
-// pair returns a world with two machines that are too small to affect the balance.
+// pair returns a test cluster with two machines that are too small to affect the balance.
 func pair(first, second string, rule func(*argonv1.MachineSpec)) world {
 	w := newWorld()
 	for _, s := range []string{"a", "b"} {

@@ -32,9 +32,9 @@ type Slot struct {
 	ServerID string
 }
 
-// Slots returns the slots of all desired instances, sorted by number. For an app that runs on every
-// server, each server's instance keeps its number, and a server gets back the number whose volumes
-// it holds.
+// Slots returns the slots of all desired instances, sorted by number. If the app runs on every
+// server, existing instances keep their numbers. A server without an instance gets the lowest free
+// number that has no local volume on another server, so a returning server can reuse its volumes.
 func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	if !g.GetSpec().GetEverywhere() {
 		list := make([]Slot, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
@@ -232,8 +232,8 @@ func MaxUnavailable(g *argonv1.App, instances int) int {
 	return max(1, instances/10)
 }
 
-// CanReload reports whether an instance can be updated in place: the specs differ only in the
-// contents of secret files, and a reload signal is configured.
+// CanReload reports whether an instance can be updated in place. That is the case if a reload
+// signal is configured and the specs differ only in the contents of secret files.
 func CanReload(is, next *argonv1.MachineSpec) bool {
 	if next.GetContainer().GetReloadSignal() == "" {
 		return false

@@ -63,8 +63,9 @@ func schedule(at, zone string) (cron.Schedule, error) {
 	return in, nil
 }
 
-// zonedSchedule evaluates a schedule in a time zone. An hour skipped by daylight saving time is
-// skipped, and of a repeated hour the first occurrence counts.
+// zonedSchedule evaluates a schedule in a time zone. At a daylight saving time change, a scheduled
+// time in the skipped hour does not fire, and one in the repeated hour fires at its first
+// occurrence.
 type zonedSchedule struct {
 	cron.Schedule
 	location *time.Location

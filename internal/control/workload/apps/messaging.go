@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// AccountOn returns the NATS account of an instance that is assigned to the server, or "" for any
-// other ID.
+// AccountOn returns the NATS account of the given app instance. It returns "" if the ID is not that
+// of an instance assigned to the given server.
 func AccountOn(st *catalog.State, copyID, serverID string) string {
 	m := st.Machines.Get(copyID)
 	if m.GetInstanceOf() == nil || m.GetAssignment().GetServerId() != serverID {
@@ -17,8 +17,9 @@ func AccountOn(st *catalog.State, copyID, serverID string) string {
 	return Account(m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
 }
 
-// GroupMembers returns the sorted names of the other apps in the messaging group of owner. An app
-// is a member while any of its instances is, and while a rollback can make it one.
+// GroupMembers returns the sorted names of the other apps in the messaging group of the app owner.
+// An app is a member if its spec, any of its instances, or the spec that a rollback would restore
+// names that group.
 func GroupMembers(st *catalog.State, owner string) (names []string) {
 	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
 	for g := range st.Apps.Values() {
@@ -34,7 +35,8 @@ func GroupMembers(st *catalog.State, owner string) (names []string) {
 	return names
 }
 
-// rollbackTarget returns the spec that a failure of the update in progress restores, or nil.
+// rollbackTarget returns the spec that is restored if the update in progress fails, or nil if there
+// is none.
 func rollbackTarget(g *argonv1.App) *argonv1.AppSpec {
 	if i := LastGood(g); g.GetUpdating() && i >= 0 {
 		return g.GetHistory()[i].GetSpec()

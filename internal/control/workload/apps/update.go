@@ -30,8 +30,8 @@ func RollsBack(current, previous *argonv1.AppSpec) bool {
 }
 
 // RolledBack returns the spec that results from rolling current back to previous. The number of
-// instances, the update policy and the consent to join the messaging group are not part of a
-// revision, and keep their current values.
+// instances, the update policy and the list of apps that may join the messaging group are not part
+// of a revision, and keep their current values.
 func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	s := proto.CloneOf(previous)
 	s.Instances, s.Everywhere = current.GetInstances(), current.GetEverywhere()

@@ -126,8 +126,8 @@ func LastCheckpoint(st *catalog.State, machineID string) *argonv1.Checkpoint {
 	return nil
 }
 
-// Unusable returns a one-line reason why a checkpoint cannot be resumed, or "" if the records show
-// none.
+// Unusable returns a one-line reason why a checkpoint cannot be resumed, or "" if the catalog
+// records show no obstacle.
 func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
 	if c.GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_READY {
 		return "it is " + record.FormatEnum(c.GetState())

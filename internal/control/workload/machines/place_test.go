@@ -217,7 +217,8 @@ func TestPlaceRequiresCPULevel(t *testing.T) {
 	}
 }
 
-// A bus can read every NATS account, so it never runs on a confined server.
+// A bus instance can read every NATS account, so it never runs on a confined server (one without
+// the vote role).
 func TestBusAvoidsConfinedServers(t *testing.T) {
 	for _, tt := range []struct {
 		name       string

@@ -19,8 +19,8 @@ import (
 // maxFailures is the largest number of simultaneous server failures considered.
 const maxFailures = 3
 
-// Work is limited by an effort budget rather than by time, so that the same records give the same
-// result. Comparing one server costs 1.
+// The simulation is limited by an effort budget rather than by time, so that the same records
+// always give the same result. One unit of effort is the cost of evaluating one candidate server.
 const (
 	reserveEffort = 10_000_000
 	// demandEffort is the cost of computing a machine's demand, and moveEffort the cost of placing
@@ -41,13 +41,15 @@ const (
 // reserve holds the state of a failure simulation.
 type reserve struct {
 	ledger *placement.Ledger
-	// margin is nil if there are too many machines to examine them all.
+	// margin holds the capacity margin, which can prove that a failure fits without simulating it.
+	// It is nil if there are too many machines to examine them all.
 	margin *placement.Margin
 	left   int
 }
 
-// Reserve reports which failures the cluster has the capacity to absorb. Anything that it has
-// neither simulated nor proved with a margin is reported as unknown.
+// Reserve reports which server and zone failures the cluster has the capacity to absorb. It checks
+// each failure against a capacity margin (placement.Margin) or by simulation, and reports a failure
+// as unknown if the effort budget runs out first.
 func Reserve(l *placement.Ledger) *argonv1.SpareCapacity { return reserveWithin(l, reserveEffort) }
 
 func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
@@ -64,7 +66,7 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 		zone, _, _ := strings.Cut(s.Server.GetZone(), "/")
 		servers, zones[zone] = append(servers, []string{id}), append(zones[zone], id)
 	}
-	t := &reserve{ledger: l, left: effort / 10} // With too many machines, the search can only find a failure that does not fit.
+	t := &reserve{ledger: l, left: effort / 10} // If there are too many machines to compute a margin, use a small budget: the search can then only find a failure that does not fit.
 	if demandCost := st.Machines.Len() * demandEffort; demandCost <= effort/2 {
 		t.margin, t.left = l.Margin(), effort-demandCost
 		for _, ids := range servers {
@@ -75,7 +77,7 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 	}
 	r := &argonv1.SpareCapacity{}
 	more := t.oneMore(r, servers)
-	t.zones(r, zones) // Zones matter more than a second server.
+	t.zones(r, zones) // Spend the budget on zone failures before trying a second server failure, because zones matter more.
 	for more && r.GetServers() < maxFailures {
 		more = t.oneMore(r, servers)
 	}
@@ -171,7 +173,7 @@ func (t *reserve) try(lost []string) verdict {
 }
 
 // displaced returns the machines that need another server if the given servers are lost. It omits
-// low-priority machines and those that cannot run elsewhere anyway.
+// low-priority machines and machines that cannot run on another server anyway.
 func displaced(st *catalog.State, lost []string) (list []*argonv1.Machine) {
 	for _, id := range lost {
 		for m := range st.MachinesOn(id) {

@@ -71,7 +71,8 @@ func TestReserveLargeCluster(t *testing.T) {
 	}
 }
 
-// Every guarantee derived from a margin or a small budget holds under exhaustive simulation.
+// Whenever Reserve reports that a failure can be absorbed, exhaustive simulation agrees, even if
+// Reserve relied on a margin or had a small effort budget.
 func TestReserveIsSound(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := racks(rapid.IntRange(2, 7).Draw(t, "servers"), 0, 0)

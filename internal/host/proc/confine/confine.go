@@ -39,9 +39,10 @@ const (
 	userBits  = 24
 )
 
-// Find determines whether guests can be confined. It makes the directories in parents traversable,
-// but not listable, for guest users. unable is the reason why the parent process cannot switch
-// users, or nil if it can. runDir contains the guests' directories.
+// Find determines whether guests can run as separate users. It makes the directories in parents
+// traversable, but not listable, for guest users. unable is nil if the process that starts the
+// guests can switch users, and otherwise explains why it cannot. runDir contains the guests'
+// directories.
 func Find(unable error, runDir string, parents ...string) (Users, error) {
 	switch {
 	case os.Geteuid() != 0:
@@ -110,8 +111,8 @@ func (u Users) Of(machineID string) uint32 {
 	return firstUser + h.Sum32()&(1<<userBits-1)
 }
 
-// Credential returns the credentials for the probe, which has the same privileges as a machine's
-// user.
+// Credential returns the credentials for a probe process, which runs as a separate user with the
+// same privileges as a machine's user. It returns nil if confinement is disabled.
 func (u Users) Credential() *syscall.Credential {
 	if !u.enabled {
 		return nil

@@ -18,8 +18,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// agent runs a fake guest agent. It sends before ahead of its first response, and responds to each
-// command with the result of answer.
+// agent runs a fake guest agent, which responds to each command with the result of answer. It
+// prepends the text in before to its first response.
 func agent(t *testing.T, before string, answer func(command string) string) net.Conn {
 	t.Helper()
 	ours, theirs := net.Pipe()

@@ -21,7 +21,7 @@ import (
 const chunkSize = 1 << 20
 
 // A pack is a gzip-compressed sequence of chunks, each preceded by its index. The disk's first
-// chunk comes last, because the file system does not exist without it.
+// chunk comes last, so that the disk counts as blank until everything else has been written.
 
 // Pack packs a file that contains a file system. Holes are skipped without being read.
 func Pack(f *os.File) ([]byte, error) {

@@ -74,8 +74,8 @@ func (all Files) Find(name string, by *File) (*File, error) {
 	return nil, fmt.Errorf("%s needs %.200q, but several files have that name: put the right one at that path", by.Name(), name)
 }
 
-// claim records the path that f stands for. It returns an error if f already stands for a different
-// path with the same base name.
+// claim records the referenced path that resolved to f. It returns an error if a different path
+// with the same base name has already resolved to f.
 func (f *File) claim(meant string) error {
 	if f.referencedAs = cmp.Or(f.referencedAs, meant); f.referencedAs != meant {
 		return fmt.Errorf("two disks are named %s (%.200q and %.200q): supply both at those paths", f.Name(), f.referencedAs, meant)
@@ -106,8 +106,8 @@ func (d *Disk) Uses(f *File) bool {
 	return d != nil && (d.File == f || d.parent.Uses(f) || slices.ContainsFunc(d.extents, func(p extent) bool { return p.file == f }))
 }
 
-// Disks returns known followed by the disks formed by the remaining files, in order. Every file
-// must belong to one of the disks.
+// Disks groups the files into disks. It returns the disks in known, followed by the disks that the
+// remaining files form, in order. Every file must belong to one of the disks.
 func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 	found, failed := make([]*Disk, len(all)), make([]error, len(all))
 	for i, f := range all {
@@ -140,8 +140,8 @@ func anyUses(disks []*Disk, f *File) bool {
 
 func errCycle(f *File) error { return fmt.Errorf("%s has a circular backing chain", f.Name()) }
 
-// Disk returns the disk whose top layer is f. If raw is set, f is treated as raw regardless of what
-// the guest has written to it.
+// Disk returns the disk whose top layer is f. If raw is set, f is treated as raw even if the guest
+// has written data that looks like an image header.
 func (all Files) Disk(f *File, raw bool) (*Disk, error) { return all.open(f, raw, 0) }
 
 // open implements Disk for a file at the given depth in the backing chain.

@@ -160,7 +160,7 @@ func TestFlattenRefusesDiskInUse(t *testing.T) {
 	must(t, err)
 	must(t, qemu.Start())
 	defer func() { _, _ = stdin.Close(), qemu.Wait() }()
-	_, err = stdout.Read(make([]byte, 1)) // the prompt follows the lock
+	_, err = stdout.Read(make([]byte, 1)) // qemu-io prints its prompt only after it has locked the file
 	must(t, err)
 	if err := flatten(t, dir, "top mid raw"); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("got %v", err)

@@ -88,8 +88,8 @@ func (d *Disk) addExtent(all Files, line string) (err error) {
 
 func (p extent) flat() bool { return p.kind == "FLAT" || p.kind == "VMFS" }
 
-// check rejects an extent that references other files or is truncated, which QEMU would pad with
-// zeros.
+// check rejects an extent that references other files or is truncated. QEMU would silently pad a
+// truncated extent with zeros.
 func (p extent) check() error {
 	switch head := p.file.At(0, sector); {
 	case p.flat() && (p.offset+p.sectors)*sector > p.file.Size():

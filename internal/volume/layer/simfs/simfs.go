@@ -47,7 +47,7 @@ type inode struct {
 
 	// A file's current and durable content.
 	now, disk []byte
-	dirty     map[int]bool // pages that differ; true if lost by a failed sync
+	dirty     map[int]bool // pages where now and disk differ; the value is true if a failed sync lost the page
 	backed    map[int]bool // allocated pages
 }
 
@@ -235,14 +235,14 @@ func (f *FS) crashFile(n *inode) {
 	slices.Sort(pages)
 	for _, p := range pages {
 		lost := n.dirty[p]
-		keep := f.rng.IntN(3) // nothing, all, or some sectors
+		keep := f.rng.IntN(3) // 0 keeps nothing, 1 the whole page, and 2 random sectors
 		for off := p * page; off < min((p+1)*page, len(n.now)); off += sector {
 			end := min(off+sector, len(n.now))
 			if !lost && (keep == 1 || keep == 2 && f.rng.IntN(2) == 0) {
 				copy(n.disk[off:end], n.now[off:end])
 			}
 		}
-		// A page stays allocated if the hole punched in it was lost.
+		// A page stays allocated if the crash undid the hole punch that freed it.
 		if slices.ContainsFunc(n.disk[min(p*page, len(n.disk)):min((p+1)*page, len(n.disk))], func(b byte) bool { return b != 0 }) {
 			n.backed[p] = true
 		}
@@ -285,7 +285,7 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	}
 	for i := 0; h.fs.Full && i < len(p); i += sector {
 		if !h.n.backed[(int(off)+i)/page] {
-			// The preceding sectors are written.
+			// The sectors before the first unallocated page are still written.
 			h.put(p[:i], off)
 			return i, syscall.ENOSPC
 		}
@@ -344,7 +344,8 @@ func (h *file) NextData(off int64) (start, end int64, ok bool, err error) {
 	return start, min(end, size), true, nil
 }
 
-// Share copies the range, which differs from a reflink only in space usage.
+// Share simulates a reflink by copying the range. The result differs from a real reflink only in
+// space usage.
 func (h *file) Share(from layer.File, off, n int64) bool {
 	src, ok := from.(*file)
 	if !ok || !h.fs.Reflinks {

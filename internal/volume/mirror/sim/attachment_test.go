@@ -22,11 +22,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file checks the production code against the same guarantees as the simulation, which drives
-// the core with its own code (holder.go). It uses the real attachment, links and replica server,
-// with simulated disks and pipes for the network. A seed determines which events happen, but not
-// their timing. Time is real. In a testing/synctest bubble it would not advance, because a
-// connection's workers wait for read ownership on a mutex.
+// The simulation drives the core with its own code (primary.go). This file checks the same
+// guarantees against the real attachment, links and replica server, with simulated disks and with
+// pipes for the network. A seed determines which events happen, but not their timing.
+//
+// These tests run in real time. In a testing/synctest bubble the clock would not advance, because a
+// connection's workers block on a mutex while they wait for their turn to read.
 
 var realSeeds = flag.Int("real-seeds", 6, "number of seeds that TestAttachment runs")
 
@@ -75,14 +76,15 @@ func TestRollIntervalFollowsClusterSize(t *testing.T) {
 	every.Store(int64(time.Hour))
 	before := generation()
 	writes(1000)
-	// One roll may have been due when the interval changed. It schedules the next one.
+	// Allow one roll, which may have been due when the interval changed. Only the rolls after it
+	// use the new interval.
 	if more := generation() - before; more > 1 {
 		t.Errorf("generation advanced %d times with an interval of an hour, want at most 1", more)
 	}
 }
 
-// The sectors in use are grouped at the start of each region, because the wire protocol supports
-// only this region size.
+// The wire protocol supports only regions of wire.Grain bytes. To span several regions with few
+// sectors, the tests use only the first sectors of each region.
 const (
 	sectorsPerRegion = 4
 	regions          = 4
@@ -110,7 +112,8 @@ type host struct {
 	serving sync.WaitGroup
 }
 
-// realWorld is a volume with three replicas, and its clients.
+// realtimeFixture is a volume with three replicas and its clients, which run the production code in
+// real time.
 type realWorld struct {
 	*testing.T
 	rng     *rand.Rand
@@ -335,8 +338,8 @@ func (w *realWorld) runWithFaults() error {
 	return err
 }
 
-// fail injects a fault on a host other than the primary. All replicas are in sync before and after
-// it, so that no two can lose an acknowledged write.
+// fail injects a fault on a host other than the primary. It waits for all replicas to be in sync
+// before and after the fault, so that overlapping faults cannot lose an acknowledged write.
 func (w *realWorld) fail(primary *host) {
 	w.waitForAllInSync()
 	time.Sleep(time.Duration(w.rng.IntN(int(200 * time.Millisecond))))
@@ -351,8 +354,8 @@ func (w *realWorld) fail(primary *host) {
 	w.waitForAllInSync()
 }
 
-// waitForAllInSync waits until every replica is in sync. That includes a replica whose crash the
-// primary has not noticed yet, which returns with a new incarnation.
+// waitForAllInSync waits until every replica is in sync. A crashed replica stays recorded as in
+// sync until the primary notices, so waitForAllInSync also waits for its incarnation to change.
 func (w *realWorld) waitForAllInSync() {
 	for range 1000 {
 		whole := true

@@ -115,7 +115,7 @@ func (c *Checker) Forget(primary int) {
 func (c *Checker) PowerLost() { c.log = append(c.log, entry{kind: powerLost}) }
 
 // Check searches for a linearization of the whole history. It returns the possible final values of
-// each sector, or an error that identifies the first event for which none exists.
+// each sector, or an error that identifies the first event that cannot be linearized.
 func (c *Checker) Check() ([][]value, error) {
 	s := newSearch(c.sectors)
 	for n, e := range c.log {
@@ -247,7 +247,8 @@ type pendingOp struct {
 	primary int
 	write   bool
 	value   value
-	// since collects the values written since this operation was called, for FUA.
+	// since collects the values written since this operation was called. When a FUA write
+	// completes, they become the sector's durable values.
 	since map[value]bool
 	// over is set if the operation's primary has ended, so it has already taken effect or never
 	// will.

@@ -15,9 +15,9 @@ import (
 
 // This file corrupts snapshot data, as a disk might, and checks how the corruption is handled.
 
-// withSnapshots returns an idle world with a volume that was written before, between and after two
-// snapshots. If shared is set, nothing is written after the second snapshot, so it shares its
-// blocks with the volume.
+// withSnapshots returns an idle simulation with a volume that was written before, between and after
+// two snapshots. If shared is set, nothing is written after the second snapshot, so that snapshot
+// shares its blocks with the volume.
 func withSnapshots(t *testing.T, o Options, replicas int, shared bool) *world {
 	t.Helper()
 	w := newWorld(o)
@@ -61,8 +61,8 @@ func (w *world) scrub() *argonv1.Scrub {
 	return w.catalog.volume.GetScrub()
 }
 
-// rotSnapshot corrupts a byte on the server's disk that belongs to the snapshot of, but not to the
-// snapshot notOf.
+// rotSnapshot corrupts one byte on the server's disk. The byte belongs to the snapshot with ID of
+// and, unless notOf is 0, does not belong to the snapshot with ID notOf.
 func (s *server) rotSnapshot(t *testing.T, of, notOf uint32) {
 	t.Helper()
 	dir := fmt.Sprintf("/volumes/%s/%d", volumeID, s.number)
@@ -184,7 +184,7 @@ func TestDamageDoesNotSpread(t *testing.T) {
 				w.servers[0].fs.FailSync = true
 				w.think = 100 * time.Millisecond
 				w.run(w.now+time.Second, never)
-				w.primaries[len(w.primaries)-1].think() // The client was paused.
+				w.primaries[len(w.primaries)-1].think() // Restart the idle client.
 				w.run(w.now+20*time.Second, never)
 				w.think = 24 * time.Hour
 				if w.stats.Whole == 0 {
@@ -244,7 +244,7 @@ func TestRollbackToDamagedSnapshot(t *testing.T) {
 					t.Fatalf("seed %d: %d rollbacks, %v", seed, w.stats.Rollbacks, w.violation)
 				}
 				switch {
-				case alone: // The previous primary was lost, which is equivalent to having one replica.
+				case alone: // The corrupted replica was the only one in sync during the rollback, as if the volume had one replica.
 					lone++
 					continue
 				case replicas > 1:

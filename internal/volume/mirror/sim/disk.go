@@ -8,10 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// This file simulates the failure of one of a server's two disks, while the server's process, its
-// primary and its other disk keep working.
+// This file simulates the failure of one of a server's two disks. The server's process, any primary
+// on the server and the other disk keep working.
 
-// twin returns the other disk of the same server, or nil if there is none.
+// siblingDisk returns the other disk of the same server, or nil if there is none.
 func (s *server) twin() *server {
 	if !s.w.twins || s.number > 2 {
 		return nil

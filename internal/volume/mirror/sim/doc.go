@@ -3,9 +3,9 @@
 // production code. The network, the disks, the catalog, time and randomness are simulated. A seed
 // always produces the same run.
 //
-// The package contains the simulated world, the faults and the consistency checker. It must not
+// The package contains the simulated cluster, the faults and the consistency checker. It must not
 // contain any protocol logic. The checker knows only what a client observes.
 //
 // Add new kinds of faults to faults.go. The code that drives the primary's core belongs in
-// holder.go, and must stay equivalent to mirror.Attachment.
+// primary.go, and must stay equivalent to mirror.Attachment.
 package sim

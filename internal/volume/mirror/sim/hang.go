@@ -46,8 +46,8 @@ func (s *server) resumeDisk() {
 	}
 }
 
-// wait queues a message for a hung disk. A local primary's message refers to the primary's own
-// buffer, whereas a remote one's is a copy.
+// wait queues a message for a hung disk. A message from a local primary still refers to the
+// primary's own buffer. A message from a remote primary gets a copy of the buffer.
 func (c *conn) wait(e mirror.Effect) {
 	buf := e.Data
 	if !c.isLocal() {

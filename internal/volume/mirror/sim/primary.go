@@ -251,8 +251,9 @@ func (h *primary) onComplete(q *request, err error) {
 			got = append(got, v)
 		}
 	}
-	// A deposed primary may read stale data. Its lease, not the volume, keeps it from running
-	// alongside the new primary.
+	// Do not check reads by a deposed primary, which may return stale data. In production, the
+	// server's lease stops such a primary from running alongside the new one. The volume protocol
+	// does not.
 	if !q.read || !h.w.deposed(h) {
 		h.w.checker.Answered(q.id, got)
 	}

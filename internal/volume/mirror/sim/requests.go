@@ -20,7 +20,8 @@ const (
 	maxSectors = sectors + 16
 	// maxSnapshots is the maximum number of snapshots of a volume.
 	maxSnapshots = 4
-	// operators is the primary number under which the checker records operator actions.
+	// operators is the ID under which the checker records operator actions, in place of the number
+	// of a primary.
 	operators = 0
 )
 
@@ -60,7 +61,8 @@ func (w *world) randomRequest() {
 	w.after(w.between(100*time.Millisecond, 4*time.Second), w.randomRequest)
 }
 
-// change modifies the record immediately, as an API handler would.
+// change traces an operator request and applies it to the volume record immediately, as an API
+// handler would.
 func (w *world) change(what string, change func(*argonv1.Volume)) {
 	w.trace("%s", what)
 	w.catalog.alter(change)
@@ -139,7 +141,7 @@ func (w *world) rollBackTo(id uint32, content []byte) {
 	w.change("rollback requested", func(v *argonv1.Volume) { v.RollbackTo = id })
 }
 
-// follow reacts to the changes between two versions of the record.
+// onVolumeChange updates the checker and the statistics after the volume record has changed.
 func (w *world) follow(before, after *argonv1.Volume) {
 	if before.GetRollbackTo() != 0 && after.GetRollbackTo() == 0 {
 		w.trace("rollback complete")
@@ -194,7 +196,7 @@ func (w *world) ready(s *argonv1.Snapshot) {
 		got[i] = v
 	}
 	w.checker.Answered(k.read, got)
-	if w.chance(0.1) && !w.quiet { // expose data that only appears to be durable
+	if w.chance(0.1) && !w.quiet { // cut the power to a replica, to expose snapshot data that is not yet durable
 		srv := w.servers[s.GetReplicaIds()[w.rng.IntN(len(s.GetReplicaIds()))]-1]
 		w.after(w.between(0, 5*time.Millisecond), func() { srv.crash(true) })
 	}
@@ -238,12 +240,12 @@ func (s *server) snapshot(id uint32, size uint64) ([]byte, error) {
 	return b, errors.Join(view.ReadAt(b, 0), view.Close())
 }
 
-// maintenance simulates the agent's upkeep of a server's replica: it drops the snapshots that it
-// knows to be deleted and reclaims their space.
+// maintenance periodically simulates the agent's work on a server's replica: it drops the snapshots
+// that the agent knows to be deleted, and reclaims their space.
 func (w *world) maintenance(s *server) {
 	w.after(w.between(20*time.Millisecond, 500*time.Millisecond), func() {
 		if s.up && s.view != nil && !w.uncompacted {
-			// Detecting a failed disk is the primary's job.
+			// Ignore disk failures here, because the primary is responsible for detecting them.
 			if err := errors.Join(s.compact(), s.flatten()); err != nil && !s.dead && !errors.Is(err, volume.ErrNoSpace) && !errors.Is(err, replica.ErrFailed) {
 				w.fail("%s: reclaim space: %w", s.name, err)
 			}

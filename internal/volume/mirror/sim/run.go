@@ -133,7 +133,7 @@ func (w *world) heal() {
 	}
 	w.run(w.now+3*time.Second, func() bool { return false })
 	released := func() bool { return w.catalog.volume.GetAttachment() == nil }
-	for range 10 { // a paused primary may exit, and its successor must be detached too
+	for range 10 { // retry, because a paused primary may exit and the primary that replaces it must be detached too
 		w.detach()
 		w.run(w.now+10*time.Second, released)
 	}

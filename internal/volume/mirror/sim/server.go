@@ -22,9 +22,9 @@ const (
 	volumeID  = "volume"
 )
 
-// server simulates one server's disk, replica store and process. Two values with the same name are
-// two disks of one server: they fail, die, hang and fill up independently, but share the process
-// and the network links.
+// server simulates one server's disk, replica store and process. Two server values with the same
+// name represent two disks of one server. Each disk can return errors, die, hang or fill up on its
+// own, but both share the process and the network links.
 type server struct {
 	w      *world
 	number int // starts at 1; also the ID of its replica
@@ -42,9 +42,11 @@ type server struct {
 	lostPower bool
 	// diskBroken is true if a fault was injected that the replica must detect (I8).
 	diskBroken bool
-	// dead is true while the disk fails all I/O. refused is true once it has failed a request.
+	// dead is true while the disk fails all I/O. refused is true once the dead disk has actually
+	// failed a request.
 	dead, refused bool
-	// hangs is true while the disk is unresponsive. waiting holds the requests queued since.
+	// hangs is true while the disk is unresponsive. waiting holds the requests that have arrived
+	// during the hang.
 	hangs   bool
 	waiting []func()
 }
@@ -227,7 +229,8 @@ type conn struct {
 
 const dialPause = 100 * time.Millisecond
 
-// dial retries connecting to a replica until the core drops it.
+// dial connects to a replica, and retries until it succeeds or the primary's state machine no
+// longer wants the connection.
 func (h *primary) dial(peer uint32) {
 	w := h.w
 	if !h.alive() || !h.dials[peer] {
@@ -274,7 +277,8 @@ func (h *primary) dialled(c *conn, info wire.Info, err error, again func()) {
 	}
 }
 
-// refused consults the catalog after a replica has reported a higher epoch.
+// refused handles a replica that rejected the primary because it is sealed in a higher epoch. It
+// reads the catalog to find out whether the primary has been deposed.
 func (h *primary) refused(peer uint32, sealed uint64, again func()) {
 	h.w.catalog.get(h.alive, func(v *argonv1.Volume) {
 		h.do(func(now time.Duration) []mirror.Effect {
@@ -362,7 +366,7 @@ func (c *conn) execute(e mirror.Effect, buf []byte) (info wire.Info, err error) 
 	switch {
 	case e.Verb != wire.BeginSync || err != nil:
 	case info.Emptied:
-		c.server.diskBroken = false // new files
+		c.server.diskBroken = false // the replica now has new files, so the injected fault no longer affects it
 		c.h.w.stats.Whole++
 	default:
 		c.h.w.stats.Partial++

@@ -182,7 +182,7 @@ func TestRestoredCatalog(t *testing.T) {
 					w.run(w.now+3*time.Second, never)
 				}
 				w.current.over = true
-				w.run(w.now+time.Second, never) // let its in-flight messages drain
+				w.run(w.now+time.Second, never) // let the stopped primary's in-flight messages drain
 				w.catalog.volume = old
 				clear(w.cut)
 				w.move(w.servers[3])

@@ -21,7 +21,8 @@ type Options struct {
 	// Break and Hooks disable protocol rules in the primary and in the replicas, respectively.
 	Break mirror.Breakage
 	Hooks replica.Hooks
-	// BreakLate makes a replica that is created late pose as a former member of the in-sync set.
+	// BreakLate injects a bug: a replica that is created while the volume is in use claims to be a
+	// former member of the in-sync set.
 	BreakLate bool
 	// Trace enables a human-readable event trace.
 	Trace bool
@@ -36,7 +37,8 @@ type Result struct {
 	Operations, Attachments, Faults int
 	// Whole and Partial count full and incremental resyncs.
 	Whole, Partial int
-	// These fields count completed operator requests.
+	// These fields count completed operations of each kind. Late counts the replicas that were
+	// created from the base image while the volume was in use.
 	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late int
 	// Shed counts the replicas that were dropped from the in-sync set for being slow.
 	Shed int
@@ -59,13 +61,13 @@ type world struct {
 	primaries []*primary
 	current   *primary
 	quiet     bool // fault injection has stopped
-	// kept holds the requested snapshots. rollback holds the checker's writes for the rollback in
-	// progress.
+	// kept holds the expected contents of the requested snapshots. rollback holds the writes that
+	// represent the rollback in progress in the checker.
 	kept     map[uint32]*savedSnapshot
 	rollback []opID
 	// retireReplicas enables occasional replica retirement.
 	retireReplicas bool
-	// twins puts the first two replicas on two disks of one server.
+	// twoDisks puts the first two replicas on two disks of one server.
 	twins bool
 	// eagerShedding makes primaries treat a slightly delayed replica as slow.
 	eagerShedding bool
@@ -74,12 +76,12 @@ type world struct {
 	// late is the ID of the replica that is created from the image while the volume is already in
 	// use, or 0 for none.
 	late uint32
-	// rotten is true if silent corruption has been injected.
+	// corruptionInjected is true if silent corruption has been injected.
 	rotten bool
 	// uncompacted prevents servers from reclaiming the space of deleted snapshots.
 	uncompacted bool
-	// think is the client's maximum think time. With a long think time, few regions are written
-	// between two rolls.
+	// think is the client's maximum pause between requests. With a long pause, few regions are
+	// written in each generation.
 	think time.Duration
 
 	checker   *Checker
@@ -246,8 +248,8 @@ func (c *catalog) commit(v *argonv1.Volume) {
 	}
 }
 
-// noteRejoined records which replicas have rejoined the in-sync set. Their earlier data loss no
-// longer matters.
+// noteRejoined clears lostPower for the replicas that have rejoined the in-sync set, because their
+// earlier data loss no longer matters.
 func (w *world) noteRejoined(before, after *argonv1.Volume) {
 	for _, r := range after.GetReplicas() {
 		was := before.GetReplicas()[r.GetId()-1]

@@ -54,7 +54,7 @@ type Client struct {
 	mu      sync.Mutex
 	cookie  uint64
 	pending map[uint64]*Call
-	err     error // err is the reason why no more calls are possible.
+	err     error // set once the connection accepts no more calls
 }
 
 // Call is an NBD request.
@@ -172,7 +172,7 @@ func (c *Client) Go(call *Call) {
 		return
 	}
 	if err := c.send(call, cookie); err != nil {
-		// The receiver fails the call.
+		// Closing the connection makes the receive goroutine fail the call.
 		c.setErr(fmt.Errorf("send NBD request: %w", err))
 		_ = c.nc.Close()
 	}
