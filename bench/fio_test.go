@@ -46,7 +46,7 @@ type target struct {
 // time. The exception is p50Total, which includes it, because a virtual disk does much of its work
 // during submission. cpu is the CPU time of fio and of the processes that serve the target, in
 // seconds per 10,000 operations.
-type result struct{ iops, p50, whole, p99, longest, cpu float64 }
+type result struct{ iops, p50, p50Total, p99, longest, cpu float64 }
 
 func compareIOPS(a, b result) int { return cmp.Compare(a.iops, b.iops) }
 
@@ -152,7 +152,7 @@ func fio(b *testing.B, l load, t target, long time.Duration) result {
 	}
 	return result{
 		iops: s.IOPS, p50: s.Lat.Percentile["50.000000"] / 1000, p99: s.Lat.Percentile["99.000000"] / 1000,
-		whole: s.Whole.Percentile["50.000000"] / 1000, longest: s.Lat.Max / 1000, cpu: used.Seconds() * 10000 / s.Ops,
+		p50Total: s.Whole.Percentile["50.000000"] / 1000, longest: s.Lat.Max / 1000, cpu: used.Seconds() * 10000 / s.Ops,
 	}
 }
 

@@ -33,9 +33,9 @@ func BenchmarkSilence(b *testing.B) {
 	sent := sendLines(b, conn)
 	ping := c.Ping("10.91.0.5", 2*time.Millisecond)
 
-	led := map[*devcluster.Server]*harness.PingTap{}
+	taps := map[*devcluster.Server]*harness.PingTap{}
 	for _, s := range c.Servers() {
-		led[s] = c.TapPings(s)
+		taps[s] = c.TapPings(s)
 	}
 
 	var silent, found, answered []time.Duration
@@ -47,7 +47,7 @@ func BenchmarkSilence(b *testing.B) {
 		m := c.Migrate(home, "m", next)
 		c.Eventually("the guest keeps answering pings", func() bool { return len(ping.Replies(m.Resumed)) > 100 })
 		silent, home = append(silent, ping.LongestGap(began)), next
-		first, ok := led[next].First(m.Resumed)
+		first, ok := taps[next].First(m.Resumed)
 		if !ok {
 			b.Fatalf("the machine responds, but no traffic is forwarded to %s", next.Name)
 		}

@@ -120,10 +120,10 @@ func compare(b *testing.B, loads []load, targets []target) {
 		for i, t := range targets {
 			r := median(results[i])
 			iops := quartiles(results[0], results[i], func(r result) float64 { return r.iops })
-			p50 := quartiles(results[0], results[i], func(r result) float64 { return r.whole })
+			p50 := quartiles(results[0], results[i], func(r result) float64 { return r.p50Total })
 			b.Logf("| %s | %s | %.0f | %.0f–%.0f | %.0f µs | %.0f µs | %.0f µs | %.1f | %.2f s | %.2f | %.2f–%.2f | %.2f |",
 				l.name, t.name, r.iops, slices.MinFunc(results[i], compareIOPS).iops, slices.MaxFunc(results[i], compareIOPS).iops,
-				r.p50, r.whole, r.p99, r.p99/r.p50, r.cpu, iops[1], iops[0], iops[2], p50[1])
+				r.p50, r.p50Total, r.p99, r.p99/r.p50, r.cpu, iops[1], iops[0], iops[2], p50[1])
 		}
 	}
 	b.ReportMetric(0, "ns/op")

@@ -73,7 +73,7 @@ type Instance struct {
 }
 
 // Self returns the calling instance and the name of its app.
-func (c *Client) Self(ctx context.Context) (copy Instance, app string, err error) {
+func (c *Client) Self(ctx context.Context) (instance Instance, app string, err error) {
 	var self struct {
 		Instance
 		App string `json:"app"`

@@ -27,7 +27,7 @@ const (
 const manual = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL
 
 // checkpoint requests a checkpoint the way the API does and returns its ID.
-func (w *world) checkpoint(purpose argonv1.CheckpointPurpose) string {
+func (w *testCluster) checkpoint(purpose argonv1.CheckpointPurpose) string {
 	w.t.Helper()
 	for {
 		// Like the API, retry after a conflict, for example with an agent's status update.
@@ -41,7 +41,7 @@ func (w *world) checkpoint(purpose argonv1.CheckpointPurpose) string {
 	}
 }
 
-func (w *world) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpose) (string, error) {
+func (w *testCluster) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpose) (string, error) {
 	ids := machines.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
 	c, memory, err := machines.NewCheckpoint(st, st.Machines.Get("m"), "then", purpose, ids, time.Now())
 	if err != nil {
@@ -57,7 +57,7 @@ func (w *world) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpo
 }
 
 // resumeFrom resumes the stopped machine from a checkpoint the way the API does.
-func (w *world) resumeFrom(id string) {
+func (w *testCluster) resumeFrom(id string) {
 	w.t.Helper()
 	if _, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id}
@@ -75,7 +75,7 @@ func unassignedInState(state argonv1.MachineState) func(*catalog.State) bool {
 }
 
 // guestMemory returns the simulated memory of the machine's guest on its assigned server.
-func (w *world) guestMemory() string {
+func (w *testCluster) guestMemory() string {
 	w.t.Helper()
 	return w.hosts[w.view.State().Machines.Get("m").GetAssignment().GetServerId()].guest().Memory()
 }
@@ -83,7 +83,7 @@ func (w *world) guestMemory() string {
 func TestCheckpointAndResume(t *testing.T) {
 	for name, pausedOnly := range map[string]bool{"live save": false, "paused save": true} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, "a", "b")
+			w := newTestCluster(t, "a", "b")
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
 			g := w.hosts[m.GetAssignment().GetServerId()].guest()
@@ -116,7 +116,7 @@ func TestCheckpointAndResume(t *testing.T) {
 // A checkpoint snapshots all of a machine's disks as one group, and resuming from it rolls all of
 // them back.
 func TestCheckpointOfSeveralDisks(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	for _, id := range []string{"w", "x"} {
 		v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: 1, NextReplicaId: 2, Replicas: []*argonv1.Replica{
 			{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
@@ -161,11 +161,11 @@ func TestCheckpointOfSeveralDisks(t *testing.T) {
 // After any failure during a checkpoint, exactly one guest runs and the partial checkpoint is
 // cleaned up.
 func TestCheckpointFails(t *testing.T) {
-	for name, fail := range map[string]func(w *world, h *host) error{
-		"volume snapshot fails": func(*world, *host) error { return errors.New("failed to freeze a volume") },
-		"guest exits":           func(_ *world, h *host) error { h.guest().Exit(); return nil },
-		"save fails":            func(_ *world, h *host) error { h.guest().FailSave(errors.New("no space left")); return nil },
-		"server fails": func(w *world, h *host) error {
+	for name, fail := range map[string]func(w *testCluster, h *host) error{
+		"volume snapshot fails": func(*testCluster, *host) error { return errors.New("failed to freeze a volume") },
+		"guest exits":           func(_ *testCluster, h *host) error { h.guest().Exit(); return nil },
+		"save fails":            func(_ *testCluster, h *host) error { h.guest().FailSave(errors.New("no space left")); return nil },
+		"server fails": func(w *testCluster, h *host) error {
 			h.crashed.Store(true)
 			h.hypervisor.KillAll()
 			_, err := w.cli.Revoke(w.t.Context(), h.lease)
@@ -174,7 +174,7 @@ func TestCheckpointFails(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, "a", "b")
+			w := newTestCluster(t, "a", "b")
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
 			h := w.hosts[m.GetAssignment().GetServerId()]
@@ -202,7 +202,7 @@ func TestCheckpointFails(t *testing.T) {
 
 // Removing a machine during a checkpoint removes both the machine and the checkpoint.
 func TestRemoveMachineDuringCheckpoint(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.atInstant = func() error {
@@ -224,7 +224,7 @@ func TestRemoveMachineDuringCheckpoint(t *testing.T) {
 
 // A checkpoint fails if a disk snapshot is incomplete, even if its memory was saved.
 func TestCheckpointWithoutItsDisks(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.lateDisks = true
@@ -254,7 +254,7 @@ func TestCheckpointWithoutItsDisks(t *testing.T) {
 // If the desired state changes while memory is being restored, the restored guest never resumes and
 // the checkpoint is not consumed.
 func TestResumeCanceledDuringRestore(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	m := w.waitRunning(0)
 	id := w.checkpoint(forSuspend)
@@ -293,7 +293,7 @@ func TestResumeCanceledDuringRestore(t *testing.T) {
 // If the daemon is killed while the guest is paused for a checkpoint, the next daemon resumes the
 // guest and fails the checkpoint.
 func TestDaemonCrashDuringCheckpoint(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	h := w.hosts["a"]
@@ -323,7 +323,7 @@ func TestDaemonCrashDuringCheckpoint(t *testing.T) {
 }
 
 func TestSuspendAndResume(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	m := w.waitRunning(0)
 	for range 2 { // The second round suspends the resumed guest.
@@ -351,7 +351,7 @@ func TestSuspendAndResume(t *testing.T) {
 
 // A machine whose state cannot be saved keeps running.
 func TestSuspendFails(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	g := w.hosts["a"].guest()
@@ -369,7 +369,7 @@ func TestSuspendFails(t *testing.T) {
 func TestCheckpointCorruptedAfterVerify(t *testing.T) {
 	for name, orStart := range map[string]bool{"explicit resume": false, "resume by policy": true} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, "a")
+			w := newTestCluster(t, "a")
 			w.create(1, "a")
 			m := w.waitRunning(0)
 			id := w.checkpoint(manual)
@@ -408,7 +408,7 @@ func TestFailoverResumesFromCheckpoint(t *testing.T) {
 		"corrupt checkpoint": {take: true, damage: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, "a", "b")
+			w := newTestCluster(t, "a", "b")
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
@@ -438,7 +438,7 @@ func TestFailoverResumesFromCheckpoint(t *testing.T) {
 }
 
 // damage corrupts the saved memory stream on a volume.
-func (w *world) damage(volumeID string) {
+func (w *testCluster) damage(volumeID string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	overwrite(w.t, w.content[volumeID])

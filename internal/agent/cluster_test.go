@@ -27,7 +27,7 @@ func allInSync(v *argonv1.Volume, n int) bool {
 }
 
 func TestMachineSurvivesItsServer(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	first := w.waitRunning(0)
 	if on := first.GetAssignment().GetServerId(); on != "a" && on != "b" {
@@ -59,7 +59,7 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 // A guest that was stopped by a signal while the daemon was down is restarted like any other halted
 // guest.
 func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	h := w.hosts["a"]
@@ -76,7 +76,7 @@ func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
 // A hypervisor with no optional capabilities runs machines, also across a daemon restart.
 // Unsupported operations fail without affecting the guest.
 func TestHypervisorWithoutOptionalCapabilities(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	for _, h := range w.hosts {
 		h.stopDaemon()
 		h.plain = true
@@ -103,7 +103,7 @@ func TestHypervisorWithoutOptionalCapabilities(t *testing.T) {
 }
 
 func TestMachineStopStartRemove(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	m := w.waitRunning(0)
 	stopped := func(st *catalog.State) bool {
@@ -155,7 +155,7 @@ func TestMachineStopStartRemove(t *testing.T) {
 
 // A guest whose process was stopped by a signal is restarted, unless the process continues in time.
 func TestHaltedGuestIsStartedAgain(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	g := w.hosts["a"].guest()
@@ -178,7 +178,7 @@ func TestHaltedGuestIsStartedAgain(t *testing.T) {
 }
 
 func TestCrashedGuestIsStartedAgain(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	m := w.waitRunning(0)
 	w.hosts["a"].guest().Exit()
@@ -193,7 +193,7 @@ func TestCrashedGuestIsStartedAgain(t *testing.T) {
 }
 
 func TestGuestThatCannotStartIsTriedAgain(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.hosts["a"].hypervisor.Fail(errors.New("no such hypervisor"))
 	w.create(1, "a")
 	w.until("failed, with the reason", func(st *catalog.State) bool {
@@ -209,7 +209,7 @@ func TestGuestThatCannotStartIsTriedAgain(t *testing.T) {
 func TestGuestOutlivesItsDaemon(t *testing.T) {
 	for _, how := range []string{"clean exit", "crash"} {
 		t.Run(how, func(t *testing.T) {
-			w := newWorld(t, "a", "b")
+			w := newTestCluster(t, "a", "b")
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
 			h := w.hosts[m.GetAssignment().GetServerId()]
@@ -240,7 +240,7 @@ func TestGuestOutlivesItsDaemon(t *testing.T) {
 // If the daemon is killed after creating a guest but before unpausing it, the next daemon unpauses
 // it.
 func TestDaemonCrashBeforeGuestUnpaused(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	h := w.hosts["a"]
@@ -259,7 +259,7 @@ func TestDaemonCrashBeforeGuestUnpaused(t *testing.T) {
 
 // A guest whose hypervisor hangs is killed on a forced stop or after the stop timeout.
 func TestGuestThatHangsIsStopped(t *testing.T) {
-	testForcedStop(t, (*fake.Guest).Wedge, func(w *world) {
+	testForcedStop(t, (*fake.Guest).Wedge, func(w *testCluster) {
 		a := w.hosts["a"].agent
 		w.untilHosts("stop job running", func(*host) bool {
 			return a.jobs.Running("machine/m")
@@ -270,13 +270,13 @@ func TestGuestThatHangsIsStopped(t *testing.T) {
 // testForcedStop checks that an unresponsive guest is killed on a forced stop and after the stop
 // timeout. spoil makes the guest unresponsive, and begun blocks until the graceful stop has
 // started.
-func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
+func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*testCluster)) {
 	for name, change := range map[string]func(*argonv1.Machine){
 		"force stop":   func(m *argonv1.Machine) { m.Run.ForceStop = true },
 		"stop timeout": func(m *argonv1.Machine) { m.Spec.StopTimeout = durationpb.New(time.Second) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, "a")
+			w := newTestCluster(t, "a")
 			w.create(1, "a")
 			w.waitRunning(0)
 			spoil(w.hosts["a"].guest())
@@ -297,7 +297,7 @@ func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*world)) {
 }
 
 func TestStaleGuestIsKilled(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	m := w.waitRunning(0)
 	old := w.hosts[m.GetAssignment().GetServerId()]
@@ -318,7 +318,7 @@ func TestStaleGuestIsKilled(t *testing.T) {
 }
 
 func TestGuestOfADeposedPrimaryIsKilled(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	guest := w.hosts["a"].guest()
@@ -334,7 +334,7 @@ func TestGuestOfADeposedPrimaryIsKilled(t *testing.T) {
 }
 
 func TestFullDiskPausesTheMachine(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	guest := w.hosts["a"].guest()
@@ -355,14 +355,14 @@ func TestFullDiskPausesTheMachine(t *testing.T) {
 }
 
 func TestUnresponsiveGuestIsStoppedByForce(t *testing.T) {
-	testForcedStop(t, (*fake.Guest).IgnorePowerButton, func(w *world) {
+	testForcedStop(t, (*fake.Guest).IgnorePowerButton, func(w *testCluster) {
 		w.until("stopping", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateStopping })
 	})
 }
 
 // A guest is notified when its disk grows, also after a daemon restart.
 func TestGuestSeesItsDiskGrow(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
 	guest := on.guest()
@@ -384,7 +384,7 @@ func TestGuestSeesItsDiskGrow(t *testing.T) {
 
 // An unattached volume is repaired by a server that has an in-sync replica.
 func TestUnattachedVolumeIsRepaired(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(3, "a", "b")
 	w.waitRunning(0)
 	w.setDesired(wantStopped)
@@ -397,7 +397,7 @@ func TestUnattachedVolumeIsRepaired(t *testing.T) {
 }
 
 func TestConnect(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	m := w.waitRunning(0)
 	here := w.hosts[m.GetAssignment().GetServerId()].agent
@@ -436,7 +436,7 @@ func TestConnect(t *testing.T) {
 
 // A failed attach is retried on the next Connect.
 func TestConnectAfterAFailure(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	w.stopAndDetach()
@@ -465,7 +465,7 @@ func TestConnectAfterAFailure(t *testing.T) {
 
 // A Connect during a local detach waits for the next attachment.
 func TestConnectWhileDetaching(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.stopAndDetach()
@@ -526,7 +526,7 @@ func (c *waitingContext) Done() <-chan struct{} {
 // A volume that is attached only for maintenance, such as a long scrub, is released when another
 // server wants to connect it. Maintenance resumes afterwards.
 func TestMaintenanceYieldsToConnect(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.stopAndDetach()
@@ -566,7 +566,7 @@ func TestMaintenanceYieldsToConnect(t *testing.T) {
 }
 
 func TestReplicasCreatedFromImage(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.hosts["a"].mu.Lock()
 	w.hosts["a"].images["i"] = true
 	w.hosts["a"].mu.Unlock()
@@ -608,7 +608,7 @@ func TestReplicasCreatedFromImage(t *testing.T) {
 }
 
 // evacuate requests a drain of the server that also moves its replicas.
-func (w *world) evacuate(server string) {
+func (w *testCluster) evacuate(server string) {
 	w.t.Helper()
 	_, err := w.store.Servers.Update(w.t.Context(), server, func(s *argonv1.Server) error {
 		s.Drain = &argonv1.Drain{Evacuate: true}
@@ -621,7 +621,7 @@ func (w *world) evacuate(server string) {
 
 // waitEvacuated waits until the server has no replica of the volume, in the record or on disk, and
 // the desired number of replicas are in sync elsewhere.
-func (w *world) waitEvacuated(server string) *catalog.State {
+func (w *testCluster) waitEvacuated(server string) *catalog.State {
 	w.t.Helper()
 	st := w.until("replica moved off "+server, func(st *catalog.State) bool {
 		v := st.Volumes.Get("v")
@@ -635,7 +635,7 @@ func (w *world) waitEvacuated(server string) *catalog.State {
 // The test evacuates servers that hold a replica of a running machine's disk: first another server,
 // which must not affect the machine, then the machine's own.
 func TestEvacuationOfADiskInUse(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	m := w.waitRunning(0)
 	home, other := m.GetAssignment().GetServerId(), "a"
@@ -666,7 +666,7 @@ func TestEvacuationOfADiskInUse(t *testing.T) {
 // A missing replica of an unattached volume is detected when its server returns, not when the
 // volume is next used. The remaining replica is never dropped.
 func TestMissingReplicaIsRebuilt(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.setDesired(wantStopped)
@@ -685,12 +685,12 @@ func TestMissingReplicaIsRebuilt(t *testing.T) {
 
 // Evacuation never removes the last in-sync replica.
 func TestEvacuationKeepsTheLastReplica(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(1, "a")
 	m := w.waitRunning(0)
 	w.hosts["b"].kill()
 	w.evacuate("a")
-	w.awaitMachineEvent("machine-stays")
+	w.awaitMachineEvent("machine-not-moved")
 	if st := w.view.State(); !allInSync(st.Volumes.Get("v"), 1) || st.Machines.Get("m").GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
 		t.Errorf("%v, %v", st.Volumes.Get("v"), st.Machines.Get("m"))
 	}
@@ -704,7 +704,7 @@ func TestEvacuationKeepsTheLastReplica(t *testing.T) {
 // rebuilt elsewhere. The old replicas are removed from the records immediately, and from the disk
 // once the disk recovers.
 func TestBadDisk(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.setDesired(wantStopped)

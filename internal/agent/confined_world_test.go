@@ -16,7 +16,7 @@ import (
 // server. The store works until ctx is done. The test hosts use it so that every write by the agent
 // is checked against the voters' authorization rules; writing a field that no rule allows fails the
 // test.
-func (w *world) confinedStore(ctx context.Context, wg *sync.WaitGroup, serverID string) *catalog.Store {
+func (w *testCluster) confinedStore(ctx context.Context, wg *sync.WaitGroup, serverID string) *catalog.Store {
 	w.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

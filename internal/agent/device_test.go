@@ -15,7 +15,7 @@ import (
 
 // spareVolume creates a volume that belongs to no machine, with a replica on each of the given
 // servers.
-func (w *world) spareVolume(id string, on ...string) {
+func (w *testCluster) spareVolume(id string, on ...string) {
 	w.t.Helper()
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: uint32(len(on)), NextReplicaId: uint32(len(on) + 1)}
 	for i, s := range on {
@@ -27,7 +27,7 @@ func (w *world) spareVolume(id string, on ...string) {
 }
 
 // updateMachine updates the machine's record the way the API does.
-func (w *world) updateMachine(change func(*argonv1.Machine)) {
+func (w *testCluster) updateMachine(change func(*argonv1.Machine)) {
 	w.t.Helper()
 	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
 		change(m)
@@ -40,7 +40,7 @@ func (w *world) updateMachine(change func(*argonv1.Machine)) {
 
 // waitForDisks waits until the guest has exactly the given disks, which map volume IDs to slots,
 // and no device change is pending.
-func (w *world) waitForDisks(want map[string]int) {
+func (w *testCluster) waitForDisks(want map[string]int) {
 	w.t.Helper()
 	w.untilHosts("guest has the expected disks", func(h *host) bool {
 		m := w.view.State().Machines.Get("m")
@@ -69,7 +69,7 @@ func withDiskDetaching(id string) func(*argonv1.Machine) {
 // Disks are hot-plugged and unplugged while the guest runs. A disk keeps its slot across live
 // migration and resume from a checkpoint, and its volume is detached once the guest releases it.
 func TestDiskHotplug(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.spareVolume("x", "a", "b")
 	w.spareVolume("y", "a", "b")
 	w.create(2, "a", "b")
@@ -118,7 +118,7 @@ func TestDiskHotplug(t *testing.T) {
 // volume stays attached to the machine. The unplug is retried, and stopping the machine completes
 // it.
 func TestGuestRefusesDiskUnplug(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.spareVolume("x", "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
@@ -157,7 +157,7 @@ func TestGuestRefusesDiskUnplug(t *testing.T) {
 // A guest that refuses to release memory keeps it, and the machine's status reports that. It
 // migrates with its actual memory size, not the desired one.
 func TestGuestRefusesMemoryUnplug(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.setDesired(wantStopped)
@@ -200,7 +200,7 @@ func TestGuestRefusesMemoryUnplug(t *testing.T) {
 // After an interrupted hotplug, a disk that is recorded as active but missing from the guest is
 // removed from the record and plugged in again.
 func TestInterruptedDiskHotplug(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.spareVolume("x", "a", "b")
 	w.create(2, "a", "b")
 	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]

@@ -10,7 +10,7 @@ import (
 
 // A failed online resize appears in the machine's status, and disappears when a retry succeeds.
 func TestFailedGrowthIsReported(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	guest := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()].guest()
 	const size = 2 << 30

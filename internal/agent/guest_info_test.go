@@ -14,7 +14,7 @@ import (
 // Guest agent information appears in the machine's status while the guest runs, and the next daemon
 // thaws a guest that was left frozen.
 func TestGuestAgent(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	waitForInfo := func(want string) {
@@ -50,7 +50,7 @@ func TestGuestAgent(t *testing.T) {
 // A guest's clock is set after a resume from a checkpoint and after a live migration. An event is
 // recorded if it cannot be set after a long pause.
 func TestClockIsSet(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	id := w.checkpoint(manual)
@@ -86,7 +86,7 @@ func TestClockIsSet(t *testing.T) {
 
 // A guest's clock is also set after a pause for disk I/O. An event is recorded if it cannot be set.
 func TestClockIsSetAfterDiskStall(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	g := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()].guest()
 	waits := hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk}
@@ -101,7 +101,7 @@ func TestClockIsSetAfterDiskStall(t *testing.T) {
 // target, because that guest could then not load the source's memory. Port changes apply while the
 // guest runs.
 func TestSpecChangeWhileRunning(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
 	change := func(change func(*argonv1.Machine)) {

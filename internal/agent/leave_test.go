@@ -11,7 +11,7 @@ import (
 // Server shutdown stops guests without changing their desired state, so the next daemon starts them
 // again.
 func TestShutDown(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.create(1, "a")
 	w.waitRunning(0)
 	h := w.hosts["a"]
@@ -31,7 +31,7 @@ func TestShutDown(t *testing.T) {
 // A stopping server that has no machines first hands its vote over to another server. It then
 // records an event about any risk that remains, such as a volume with no in-sync replica elsewhere.
 func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	setRole := func(id string, role argonv1.VoterRole) {
 		t.Helper()
 		if _, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error { s.VoterRole = role; return nil }); err != nil {

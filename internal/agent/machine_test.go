@@ -22,7 +22,7 @@ const wantSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 // An agent runs a reconcile pass when one of its own machines changes, but not when another
 // server's machine does.
 func TestUnrelatedChangesTriggerNoPass(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(1, "a")
 	w.waitRunning(0)
 	a := w.hosts["a"]

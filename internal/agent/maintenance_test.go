@@ -10,7 +10,7 @@ import (
 
 // A clone is flattened in the background, after which its image can be removed.
 func TestFlattening(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	for _, s := range []string{"a", "b"} {
 		w.hosts[s].mu.Lock()
 		w.hosts[s].images["i"] = true
@@ -55,7 +55,7 @@ func TestFlattening(t *testing.T) {
 // Snapshots that are no longer in the record are deleted locally and their space is reclaimed. A
 // snapshot is kept as long as a clone reads from it.
 func TestRemovedSnapshotsAreDeleted(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	h := w.hosts["a"]
 	h.mu.Lock()
 	(*fakeReplicas)(h).content("v", 1).snapshots = []uint32{1, 2, 3, 4}
@@ -85,6 +85,6 @@ func TestRemovedSnapshotsAreDeleted(t *testing.T) {
 }
 
 func TestUsageIsReported(t *testing.T) {
-	w := newWorld(t, "a")
+	w := newTestCluster(t, "a")
 	w.until("measured", func(st *catalog.State) bool { return st.Usage.Get("a").GetFreeBytes() == 50*gib })
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // migrate requests a live migration of m to a server the way the API does, and returns its ID.
-func (w *world) migrate(to string) (id string) {
+func (w *testCluster) migrate(to string) (id string) {
 	w.t.Helper()
 	m, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Assignment.Migration = &argonv1.Migration{
@@ -36,7 +36,7 @@ func (w *world) migrate(to string) (id string) {
 
 // waitMigrationEnded waits until a migration has ended and exactly one guest runs, on the assigned
 // server. It returns the migration's report.
-func (w *world) waitMigrationEnded(id string) *argonv1.MigrationReport {
+func (w *testCluster) waitMigrationEnded(id string) *argonv1.MigrationReport {
 	w.t.Helper()
 	st := w.until("ended", func(st *catalog.State) bool {
 		m := st.Machines.Get("m")
@@ -47,7 +47,7 @@ func (w *world) waitMigrationEnded(id string) *argonv1.MigrationReport {
 }
 
 // waitForSingleGuest waits until exactly one guest exists and is running on the assigned server.
-func (w *world) waitForSingleGuest() {
+func (w *testCluster) waitForSingleGuest() {
 	w.t.Helper()
 	deadline := time.Now().Add(30 * time.Second)
 	for {
@@ -69,7 +69,7 @@ func (w *world) waitForSingleGuest() {
 }
 
 func TestMigrationThereAndBack(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	at := w.waitRunning(0).GetAssignment().GetServerId()
 	first := w.hosts[at].guest().PID()
@@ -96,38 +96,38 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 	for _, step := range []string{"send", "finish", "finished"} {
 		for _, fault := range []struct {
 			name string
-			do   func(w *world, from, to *host) error
+			do   func(w *testCluster, from, to *host) error
 			// moves is set if the machine may end up on another server.
 			moves bool
 		}{
-			{name: "transfer fails", do: func(*world, *host, *host) error { return broken }},
-			{name: "target guest dies", do: func(_ *world, _, to *host) error { to.hypervisor.KillAll(); return broken }},
-			{name: "source guest dies", moves: true, do: func(_ *world, from, _ *host) error { from.hypervisor.KillAll(); return broken }},
-			{name: "canceled", do: func(w *world, _, _ *host) error {
+			{name: "transfer fails", do: func(*testCluster, *host, *host) error { return broken }},
+			{name: "target guest dies", do: func(_ *testCluster, _, to *host) error { to.hypervisor.KillAll(); return broken }},
+			{name: "source guest dies", moves: true, do: func(_ *testCluster, from, _ *host) error { from.hypervisor.KillAll(); return broken }},
+			{name: "canceled", do: func(w *testCluster, _, _ *host) error {
 				return w.updateIfMigrating(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true })
 			}},
-			{name: "migration removed from the record", do: func(w *world, _, _ *host) error {
+			{name: "migration removed from the record", do: func(w *testCluster, _, _ *host) error {
 				return w.updateIfMigrating(func(m *argonv1.Machine) {
 					m.Assignment.LastMigration = &argonv1.MigrationReport{Id: m.GetAssignment().GetMigration().GetId(), Failure: "removed by the test"}
 					m.Assignment.Migration = nil
 				})
 			}},
-			{name: "target server dies", do: func(_ *world, _, to *host) error { to.kill(); return nil }},
-			{name: "source daemon restarts", do: func(_ *world, from, _ *host) error {
+			{name: "target server dies", do: func(_ *testCluster, _, to *host) error { to.kill(); return nil }},
+			{name: "source daemon restarts", do: func(_ *testCluster, from, _ *host) error {
 				go func() {
 					from.stopDaemon()
 					from.start()
 				}()
 				return nil
 			}, moves: true},
-			{name: "target daemon restarts", moves: true, do: func(_ *world, _, to *host) error {
+			{name: "target daemon restarts", moves: true, do: func(_ *testCluster, _, to *host) error {
 				to.stopDaemon()
 				to.start()
 				return nil
 			}},
 		} {
 			t.Run(step+"/"+fault.name, func(t *testing.T) {
-				w := newWorld(t, "a", "b", "c")
+				w := newTestCluster(t, "a", "b", "c")
 				w.create(2, "a", "b")
 				from := w.waitRunning(0).GetAssignment().GetServerId()
 				to, first := "c", w.hosts[from].guest().PID()
@@ -150,13 +150,13 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 	}
 }
 
-func (w *world) setTransfer(f func(context.Context, string) error) {
+func (w *testCluster) setTransfer(f func(context.Context, string) error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.transfer = f
 }
 
-func (w *world) updateIfMigrating(change func(*argonv1.Machine)) error {
+func (w *testCluster) updateIfMigrating(change func(*argonv1.Machine)) error {
 	_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {
 			return catalog.ErrUnchanged
@@ -172,7 +172,7 @@ func (w *world) updateIfMigrating(change func(*argonv1.Machine)) error {
 func TestSourceServerDiesDuringMigration(t *testing.T) {
 	for _, step := range []string{"send", "finish", "finished"} {
 		t.Run(step, func(t *testing.T) {
-			w := newWorld(t, "a", "b", "c")
+			w := newTestCluster(t, "a", "b", "c")
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
 			from, came, died := w.hosts[m.GetAssignment().GetServerId()], make(chan struct{}), make(chan struct{})
@@ -202,7 +202,7 @@ func TestSourceServerDiesDuringMigration(t *testing.T) {
 func TestStopDuringMigration(t *testing.T) {
 	for _, step := range []string{"send", "finish", "finished"} {
 		t.Run(step, func(t *testing.T) {
-			w := newWorld(t, "a", "b", "c")
+			w := newTestCluster(t, "a", "b", "c")
 			w.create(2, "a", "b")
 			w.waitRunning(0)
 			w.setTransfer(func(_ context.Context, at string) error {
@@ -226,7 +226,7 @@ func TestStopDuringMigration(t *testing.T) {
 
 // The target server cannot run the machine.
 func TestMigrationRefusedByTarget(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
 	w.hosts["c"].hypervisor.Fail(errors.New("out of memory"))
@@ -242,7 +242,7 @@ func TestMigrationRefusedByTarget(t *testing.T) {
 // A migration that the target refuses counts as a failed migration of the source server's drain.
 // Otherwise the drain would retry it forever.
 func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
-	w := newWorld(t, "a", "b")
+	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
 	w.hosts[map[string]string{"a": "b", "b": "a"}[from]].hypervisor.Fail(errors.New("out of memory"))
@@ -260,7 +260,7 @@ func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
 
 // If a migration is aborted while a disk is being detached, the guest resumes and is not restarted.
 func TestMigrationAbortedDuringDetach(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	m := w.waitRunning(0)
 	from := w.hosts[m.GetAssignment().GetServerId()]
@@ -292,7 +292,7 @@ func TestMigrationAbortedDuringDetach(t *testing.T) {
 // A migration succeeds when it is requested right after a failed one, before the guest's status is
 // polled again.
 func TestMigrationAfterFailure(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
 	first := w.hosts[from].guest().PID()
@@ -331,7 +331,7 @@ func TestMigrationAfterFailure(t *testing.T) {
 // When hypervisors support different machine types, a guest keeps the type that it was started with
 // and cannot migrate to a server that lacks it.
 func TestMigrationKeepsMachineType(t *testing.T) {
-	w := newWorld(t, "a", "b", "c", "d")
+	w := newTestCluster(t, "a", "b", "c", "d")
 	w.hosts["c"].hypervisor.SetMachineTypes("fake-2", "fake-1")
 	w.hosts["d"].hypervisor.SetMachineTypes("fake-2")
 	w.create(2, "a", "b")
@@ -359,7 +359,7 @@ func TestMigrationKeepsMachineType(t *testing.T) {
 // If the target daemon exits before it records that the machine resumed, the next daemon records
 // it.
 func TestArrivalIsRecordedLater(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.waitMigrationEnded(w.migrate("c"))
@@ -384,7 +384,7 @@ func TestArrivalIsRecordedLater(t *testing.T) {
 
 // A migration is aborted when it exceeds its deadline.
 func TestMigrationTakesTooLong(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
 	first := w.hosts[from].guest().PID()
@@ -410,7 +410,7 @@ func TestMigrationTakesTooLong(t *testing.T) {
 
 // A migration succeeds even if the requester's clock is hours behind the source server's.
 func TestMigrationWithClockSkew(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	hoursAgo := time.Now().Add(-3 * time.Hour)
@@ -428,7 +428,7 @@ func TestMigrationWithClockSkew(t *testing.T) {
 
 // If a replica is out of sync when the machine migrates, the target server resyncs it.
 func TestMigrationWhileReplicaIsBehind(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
 	behind := map[string]string{"a": "b", "b": "a"}[from]

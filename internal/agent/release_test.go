@@ -18,13 +18,13 @@ func (fakeNetworks) Plug(*argonv1.Machine, *argonv1.NetworkInterface) (hyperviso
 }
 
 func (r fakeNetworks) Release(*argonv1.Machine) error {
-	return r.world.onTransferStep(context.Background(), "release")
+	return r.cluster.onTransferStep(context.Background(), "release")
 }
 
 // A machine's floating IPs are released while the record still assigns it to the source. If the
 // release fails, the machine stays there.
 func TestFloatingIPsReleasedBeforeHandover(t *testing.T) {
-	w := newWorld(t, "a", "b", "c")
+	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
 	broken := errors.New("netlink request timed out")

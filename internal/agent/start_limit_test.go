@@ -11,7 +11,7 @@ import (
 
 // An agent obeys the start limit and eventually starts all machines.
 func TestStartLimit(t *testing.T) {
-	w := newEmptyWorld(t)
+	w := newEmptyTestCluster(t)
 	w.startLimit = 1
 	w.join("a")
 	t.Cleanup(func() { // Do the same as host.kill, which cannot be used because it supports only hosts with one machine.

@@ -39,7 +39,7 @@ import (
 const gib = 1 << 30
 
 // testCluster is a cluster of simulated hosts that share a real catalog.
-type world struct {
+type testCluster struct {
 	t       *testing.T
 	catalog *agenttest.Catalog
 	cli     *clientv3.Client
@@ -66,18 +66,18 @@ type world struct {
 }
 
 // newEmptyTestCluster returns a cluster with a catalog but no hosts or controller.
-func newEmptyWorld(t *testing.T) *world {
+func newEmptyTestCluster(t *testing.T) *testCluster {
 	t.Helper()
 	c := agenttest.NewCatalog(t)
-	return &world{
+	return &testCluster{
 		t: t, catalog: c, cli: c.Client, store: c.Store, view: c.View,
 		hosts: map[string]*host{}, primaries: map[string]*fakeAttachment{}, content: map[string]*volumetest.MemDevice{}, rolledBack: map[string]uint32{},
 	}
 }
 
-func newWorld(t *testing.T, servers ...string) *world {
+func newTestCluster(t *testing.T, servers ...string) *testCluster {
 	t.Helper()
-	w := newEmptyWorld(t)
+	w := newEmptyTestCluster(t)
 	for _, s := range servers {
 		w.join(s)
 	}
@@ -101,7 +101,7 @@ func newWorld(t *testing.T, servers ...string) *world {
 
 // settledObserver returns an observer that has known the current servers for an hour, so that it
 // does not treat them as newly started.
-func (w *world) settledObserver() *controller.Observer {
+func (w *testCluster) settledObserver() *controller.Observer {
 	w.t.Helper()
 	if err := w.view.Sync(w.t.Context()); err != nil {
 		w.t.Fatal(err)
@@ -114,7 +114,7 @@ func (w *world) settledObserver() *controller.Observer {
 }
 
 // join adds a server with 10 CPUs, 20 GiB of memory and 100 GiB of disk.
-func (w *world) join(name string) {
+func (w *testCluster) join(name string) {
 	w.t.Helper()
 	err := w.store.Servers.Create(w.t.Context(), &argonv1.Server{
 		Meta: &argonv1.Meta{Id: name, Name: name, Created: timestamppb.Now()}, Roles: record.AllRoles(),
@@ -123,14 +123,14 @@ func (w *world) join(name string) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	h := &host{world: w, id: name, tick: 20 * time.Millisecond, replicas: map[string][]uint32{}, images: map[string]bool{}}
+	h := &host{cluster: w, id: name, tick: 20 * time.Millisecond, replicas: map[string][]uint32{}, images: map[string]bool{}}
 	h.hypervisor.Census = &w.census
 	w.hosts[name] = h
 	h.start()
 }
 
 // create creates machine m with one volume v the way the API does.
-func (w *world) create(replicas uint32, on ...string) {
+func (w *testCluster) create(replicas uint32, on ...string) {
 	w.t.Helper()
 	v := &argonv1.Volume{
 		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: replicas, NextReplicaId: uint32(len(on) + 1),
@@ -150,7 +150,7 @@ func (w *world) create(replicas uint32, on ...string) {
 }
 
 // setDesired sets the machine's desired state.
-func (w *world) setDesired(wanted argonv1.DesiredState) {
+func (w *testCluster) setDesired(wanted argonv1.DesiredState) {
 	w.t.Helper()
 	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
 		m.Run.Desired = wanted
@@ -162,13 +162,13 @@ func (w *world) setDesired(wanted argonv1.DesiredState) {
 }
 
 // until waits until the catalog satisfies ok.
-func (w *world) until(what string, ok func(*catalog.State) bool) *catalog.State {
+func (w *testCluster) until(what string, ok func(*catalog.State) bool) *catalog.State {
 	w.t.Helper()
 	return w.catalog.Until(what, ok)
 }
 
 // waitRunning waits until the machine is running in an epoch later than after.
-func (w *world) waitRunning(after uint64) *argonv1.Machine {
+func (w *testCluster) waitRunning(after uint64) *argonv1.Machine {
 	w.t.Helper()
 	return w.until("running", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
@@ -177,7 +177,7 @@ func (w *world) waitRunning(after uint64) *argonv1.Machine {
 }
 
 // guests returns the number of guests on all hosts.
-func (w *world) guests() int {
+func (w *testCluster) guests() int {
 	n := 0
 	for _, h := range w.hosts {
 		n += len(h.hypervisor.Guests())
@@ -186,7 +186,7 @@ func (w *world) guests() int {
 }
 
 // stopAndDetach stops the machine and waits until its volume is detached.
-func (w *world) stopAndDetach() {
+func (w *testCluster) stopAndDetach() {
 	w.t.Helper()
 	w.setDesired(wantStopped)
 	w.until("stopped and detached", func(st *catalog.State) bool {
@@ -195,13 +195,13 @@ func (w *world) stopAndDetach() {
 }
 
 // awaitMachineEvent waits for an event about the machine.
-func (w *world) awaitMachineEvent(reason string) {
+func (w *testCluster) awaitMachineEvent(reason string) {
 	w.t.Helper()
 	w.awaitEvent("machine", "m", reason)
 }
 
 // awaitEvent waits for an event and returns its message.
-func (w *world) awaitEvent(kind, name, reason string) (message string) {
+func (w *testCluster) awaitEvent(kind, name, reason string) (message string) {
 	w.t.Helper()
 	return w.catalog.AwaitEvent(kind, name, reason)
 }
@@ -210,9 +210,9 @@ func (w *world) awaitEvent(kind, name, reason string) (message string) {
 // guests, and the running daemon's state.
 type host struct {
 	// passes counts the agent's reconcile passes.
-	passes atomic.Int64
-	world  *world
-	id     string
+	passes  atomic.Int64
+	cluster *testCluster
+	id      string
 
 	mu       sync.Mutex
 	replicas map[string][]uint32
@@ -240,7 +240,7 @@ type host struct {
 
 // start starts the daemon, with a new lease if it has none.
 func (h *host) start() {
-	w := h.world
+	w := h.cluster
 	ctx, cancel := context.WithCancel(context.Background())
 	if h.lease == clientv3.NoLease {
 		grant, err := w.cli.Grant(ctx, 600)
@@ -282,7 +282,7 @@ func (h *host) stopDaemon() {
 	h.stop()
 	<-h.done
 	if twice := h.hypervisor.OverlappingStarts(); len(twice) > 0 {
-		h.world.t.Errorf("server %s started %v while another guest of the machine existed", h.id, twice)
+		h.cluster.t.Errorf("server %s started %v while another guest of the machine existed", h.id, twice)
 	}
 }
 
@@ -297,8 +297,8 @@ func (h *host) kill() {
 	h.crash()
 	h.hypervisor.KillAll()
 	if h.lease != clientv3.NoLease {
-		if _, err := h.world.cli.Revoke(context.Background(), h.lease); err != nil {
-			h.world.t.Error(err)
+		if _, err := h.cluster.cli.Revoke(context.Background(), h.lease); err != nil {
+			h.cluster.t.Error(err)
 		}
 		h.lease = clientv3.NoLease
 	}
@@ -306,9 +306,9 @@ func (h *host) kill() {
 
 // catchUp waits until the host's own catalog view has caught up with the test cluster's view.
 func (h *host) catchUp() {
-	h.world.t.Helper()
-	if err := h.agent.View.WaitFor(h.world.t.Context(), h.world.view.State().Revision); err != nil {
-		h.world.t.Fatal(err)
+	h.cluster.t.Helper()
+	if err := h.agent.View.WaitFor(h.cluster.t.Context(), h.cluster.view.State().Revision); err != nil {
+		h.cluster.t.Fatal(err)
 	}
 }
 
@@ -324,13 +324,13 @@ func (h *host) guest() *fake.Guest {
 // guest.
 type hostHypervisor struct {
 	*fake.Hypervisor
-	world *world
+	cluster *testCluster
 }
 
 func (m hostHypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {
 	g, err := m.Hypervisor.Restore(ctx, spec, memory)
-	if err == nil && m.world.atWake != nil {
-		m.world.atWake(g.(*fake.Guest))
+	if err == nil && m.cluster.atWake != nil {
+		m.cluster.atWake(g.(*fake.Guest))
 	}
 	return g, err
 }
@@ -507,7 +507,7 @@ func (s *fakeSpace) Measure() (*argonv1.Usage, error) {
 	return &argonv1.Usage{FreeBytes: 50*gib - s.used, TotalBytes: 100 * gib, ReserveBytes: gib, Disks: []*argonv1.DiskUsage{{Name: "main", FreeBytes: 50*gib - s.used, TotalBytes: 100 * gib}}}, nil
 }
 
-func (s *fakeSpace) GiveUp(string) error { return nil }
+func (s *fakeSpace) Retire(string) error { return nil }
 
 func (s *fakeSpace) Disks() []*argonv1.Disk {
 	s.mu.Lock()
@@ -535,7 +535,7 @@ func (i *fakeImages) Has(_ context.Context, id string) (bool, error) {
 }
 
 func (i *fakeImages) Fetch(_ context.Context, image *argonv1.Image, from []*argonv1.Server, _ func(copied, checked int64)) error {
-	source := i.world.hosts[from[0].GetMeta().GetId()]
+	source := i.cluster.hosts[from[0].GetMeta().GetId()]
 	source.mu.Lock()
 	has := source.images[image.GetMeta().GetId()]
 	source.mu.Unlock()
@@ -556,7 +556,7 @@ func (i *fakeImages) Remove(_ context.Context, id string) error {
 }
 
 // contentOf returns a volume's data, which is shared by all servers.
-func (w *world) contentOf(v *argonv1.Volume) *volumetest.MemDevice {
+func (w *testCluster) contentOf(v *argonv1.Volume) *volumetest.MemDevice {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	id := v.GetMeta().GetId()
@@ -582,7 +582,7 @@ type fakeVolumes struct {
 type held struct{ began, release chan struct{} }
 
 func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (volume.Attachment, error) {
-	w := f.host.world
+	w := f.host.cluster
 	f.host.mu.Lock()
 	fails, takes := f.host.attachFails, f.host.attachTakes
 	f.host.attachFails = nil
@@ -621,17 +621,17 @@ func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (vol
 	return a, nil
 }
 
-// Instant implements Volumes. It takes all snapshots of the group at once.
-func (f *fakeVolumes) Instant(ctx context.Context, group string, _ int, stop func(context.Context) error) error {
+// JoinSnapshot implements Volumes. It takes all snapshots of the group at once.
+func (f *fakeVolumes) JoinSnapshot(ctx context.Context, group string, _ int, stop func(context.Context) error) error {
 	if err := stop(ctx); err != nil {
 		return err
 	}
-	if at := f.host.world.atInstant; at != nil {
+	if at := f.host.cluster.atInstant; at != nil {
 		if err := at(); err != nil {
 			return err
 		}
 	}
-	w := f.host.world
+	w := f.host.cluster
 	if w.lateDisks {
 		return nil
 	}
@@ -691,7 +691,7 @@ func (s *fakeStandby) Detach(context.Context) error { s.Abandon(); return nil }
 type fakeTransport struct{ host *host }
 
 func (c fakeTransport) Open(_ context.Context, serverID, guestID string) (net.Conn, error) {
-	w := c.host.world
+	w := c.host.cluster
 	for _, g := range w.hosts[serverID].hypervisor.Guests() {
 		if s, _ := g.Status(context.Background()); g.ID() == guestID && s.State == hypervisor.Receiving {
 			w.mu.Lock()
@@ -703,7 +703,7 @@ func (c fakeTransport) Open(_ context.Context, serverID, guestID string) (net.Co
 }
 
 // onTransferStep calls the transfer hook, if any, for a migration step.
-func (w *world) onTransferStep(ctx context.Context, step string) error {
+func (w *testCluster) onTransferStep(ctx context.Context, step string) error {
 	w.mu.Lock()
 	f := w.transfer
 	w.mu.Unlock()
@@ -761,7 +761,7 @@ func (a *fakeAttachment) end(err error) {
 func (a *fakeAttachment) serve(ctx context.Context) {
 	defer close(a.stopped)
 	close(a.ready)
-	w := a.volumes.host.world
+	w := a.volumes.host.cluster
 	for {
 		changed := w.view.Changed()
 		if !a.volumes.crashed.Load() {
@@ -776,7 +776,7 @@ func (a *fakeAttachment) serve(ctx context.Context) {
 }
 
 func (a *fakeAttachment) propose(ctx context.Context, release bool) error {
-	w := a.volumes.host.world
+	w := a.volumes.host.cluster
 	_, err := a.volumes.store.Volumes.Update(ctx, a.id, func(v *argonv1.Volume) error {
 		var set []mirror.Member
 		same, stay := true, 0
@@ -846,7 +846,7 @@ func (a *fakeAttachment) setFull(full bool) {
 
 // untilHosts waits until ok is true for every host. It checks again after each pass of the host's
 // agent.
-func (w *world) untilHosts(what string, ok func(*host) bool) {
+func (w *testCluster) untilHosts(what string, ok func(*host) bool) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
 	defer cancel()

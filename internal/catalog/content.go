@@ -30,7 +30,7 @@ type contentPart struct {
 	data []byte
 	// previousID is the content ID that the record referred to before, or empty if the ID has not
 	// changed.
-	was string
+	previousID string
 }
 
 // StripCloudInit returns a copy of b in its stored form, with the large fields replaced by their
@@ -51,9 +51,9 @@ func extractContent(b *argonv1.CloudInit) (contentPart, error) {
 		return contentPart{}, fmt.Errorf("catalog: encode cloud-init data: %w", err)
 	}
 	sum := sha256.Sum256(data)
-	p := contentPart{id: hex.EncodeToString(sum[:]), data: data, was: b.GetContentId()}
-	if p.was == p.id {
-		p.was = ""
+	p := contentPart{id: hex.EncodeToString(sum[:]), data: data, previousID: b.GetContentId()}
+	if p.previousID == p.id {
+		p.previousID = ""
 	}
 	b.UserData, b.NetworkConfig, b.ContentId = nil, nil, p.id
 	return p, nil
@@ -68,7 +68,7 @@ func (s *Store) WithCloudInit(ctx context.Context, m *argonv1.Machine) (*argonv1
 	var content *argonv1.CloudInit
 	var err error
 	if remote := s.etcd.remote(); remote != nil {
-		content, err = remote.FirstBoot(ctx, m.GetMeta().GetId(), id)
+		content, err = remote.CloudInit(ctx, m.GetMeta().GetId(), id)
 	} else {
 		content, err = s.CloudInitContent(ctx, id)
 	}
@@ -99,7 +99,7 @@ func (s *Store) CloudInitContent(ctx context.Context, id string) (*argonv1.Cloud
 
 // contentRefKey returns the key that records a reference from the record at recordKey to a content
 // blob.
-func contentOf(id, recordKey string) string {
+func contentRefKey(id, recordKey string) string {
 	return contentOfPrefix + id + "/" + strings.TrimPrefix(recordKey, statePrefix)
 }
 
@@ -108,30 +108,30 @@ type contentChanges struct {
 	ops []clientv3.Op
 	// written holds the IDs of the content blobs that the transaction writes. needed holds the IDs
 	// of the blobs that its records refer to.
-	carried, needed map[string]bool
+	written, needed map[string]bool
 	// released lists the IDs of the content blobs that lost a reference.
 	released []string
 }
 
 func contentChangesOf(changes []change) contentChanges {
-	p := contentChanges{carried: map[string]bool{}, needed: map[string]bool{}}
+	p := contentChanges{written: map[string]bool{}, needed: map[string]bool{}}
 	for _, c := range changes {
 		id := c.part.id
 		if id == "" {
 			continue
 		}
-		ref := contentOf(id, c.key)
+		ref := contentRefKey(id, c.key)
 		if c.verb == deleting {
 			p.ops, p.released = append(p.ops, clientv3.OpDelete(ref)), append(p.released, id)
 			continue
 		}
 		p.ops = append(p.ops, putOnce(ref, ""))
-		if c.part.data != nil && !p.carried[id] {
-			p.ops, p.carried[id] = append(p.ops, putOnce(contentPrefix+id, string(c.part.data))), true
+		if c.part.data != nil && !p.written[id] {
+			p.ops, p.written[id] = append(p.ops, putOnce(contentPrefix+id, string(c.part.data))), true
 		}
 		p.needed[id] = true
-		if was := c.part.was; was != "" {
-			p.ops, p.released = append(p.ops, clientv3.OpDelete(contentOf(was, c.key))), append(p.released, was)
+		if was := c.part.previousID; was != "" {
+			p.ops, p.released = append(p.ops, clientv3.OpDelete(contentRefKey(was, c.key))), append(p.released, was)
 		}
 	}
 	return p
@@ -142,7 +142,7 @@ func contentChangesOf(changes []change) contentChanges {
 func (p contentChanges) guards() []guard {
 	var all []guard
 	for id := range p.needed {
-		if !p.carried[id] {
+		if !p.written[id] {
 			all = append(all, guard{key: contentPrefix + id, present: true, refused: changed})
 		}
 	}

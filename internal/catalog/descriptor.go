@@ -18,9 +18,9 @@ import (
 type descriptor[T Record] struct {
 	kind string
 	// prefix is the key prefix of the records. The ID follows it.
-	prefix string
-	fresh  func() T
-	id     func(T) string
+	prefix    string
+	newRecord func() T
+	id        func(T) string
 	// nameOf is nil for kinds without names.
 	nameOf func(T) string
 	// prepare fills in the defaults of a new record.
@@ -114,7 +114,7 @@ func named[T interface {
 		kind:          kind,
 		transactional: true,
 		prefix:        statePrefix + kind + "/",
-		fresh:         fresh,
+		newRecord:     fresh,
 		id:            func(r T) string { return r.GetMeta().GetId() },
 		nameOf:        func(r T) string { return r.GetMeta().GetName() },
 		prepare: func(r T) {
@@ -315,7 +315,7 @@ func (t descriptor[T]) take(st *State, id string, value []byte) error {
 		t.records(st).Delete(id)
 		return nil
 	}
-	r := t.fresh()
+	r := t.newRecord()
 	if err := proto.Unmarshal(value, r); err != nil {
 		return fmt.Errorf("catalog: received a damaged %s record: %w", t.kind, err)
 	}

@@ -222,19 +222,19 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 // until ctx is done or the callback returns an error, which Watch returns. It waits while etcd is
 // unavailable. onStart, if not nil, is called once the backlog has been determined; an error from
 // it also ends the watch.
-func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart func() error, tell func(*argonv1.Event) error) error {
+func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart func() error, handle func(*argonv1.Event) error) error {
 	start := func(EventCursor) error {
 		if onStart == nil {
 			return nil
 		}
 		return onStart()
 	}
-	return e.Follow(ctx, backlog, of, start, func(ev *argonv1.Event, _ EventCursor) error { return tell(ev) })
+	return e.Follow(ctx, backlog, of, start, func(ev *argonv1.Event, _ EventCursor) error { return handle(ev) })
 }
 
 // Follow is like Watch, but also passes cursors for Resume: onStart gets the position before the
 // first event, and handle gets the position after each event.
-func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, onStart func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
+func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, onStart func(EventCursor) error, handle func(*argonv1.Event, EventCursor) error) error {
 	list, seen, err := e.list(ctx, max(backlog, 1), of)
 	if err != nil {
 		return err
@@ -249,16 +249,16 @@ func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, onStar
 		return err
 	}
 	for _, ev := range list {
-		if err := tell(ev.Event, ev.at); err != nil {
+		if err := handle(ev.Event, ev.at); err != nil {
 			return err
 		}
 	}
-	return e.follower(EventCursor{revision: seen + 1}, of, tell).run(ctx)
+	return e.follower(EventCursor{revision: seen + 1}, of, handle).run(ctx)
 }
 
 // Resume continues a Follow after a cursor, on any server. It returns ErrCursor if the catalog
 // never reached that position, as after a restore.
-func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, onStart func(EventCursor) error, tell func(*argonv1.Event, EventCursor) error) error {
+func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, onStart func(EventCursor) error, handle func(*argonv1.Event, EventCursor) error) error {
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
 		return fmt.Errorf("catalog: resume events: %w", err)
@@ -269,11 +269,11 @@ func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, o
 	if err := onStart(from); err != nil {
 		return err
 	}
-	return e.follower(from, of, tell).run(ctx)
+	return e.follower(from, of, handle).run(ctx)
 }
 
 // follower returns a follower that passes each event after a cursor to handle exactly once.
-func (e *Events) follower(from EventCursor, of EventFilter, tell func(*argonv1.Event, EventCursor) error) *follower {
+func (e *Events) follower(from EventCursor, of EventFilter, handle func(*argonv1.Event, EventCursor) error) *follower {
 	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, deliver: func(kvs []*mvccpb.KeyValue, revision int64) error {
 		list := decodeEvents(kvs, revision, of)
 		slices.SortFunc(list, inCommitOrder)
@@ -282,7 +282,7 @@ func (e *Events) follower(from EventCursor, of EventFilter, tell func(*argonv1.E
 				continue
 			}
 			from = ev.at
-			if err := tell(ev.Event, ev.at); err != nil {
+			if err := handle(ev.Event, ev.at); err != nil {
 				return err
 			}
 		}

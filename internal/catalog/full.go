@@ -50,7 +50,7 @@ func grows(changes []change, p contentChanges) bool {
 			return true
 		}
 	}
-	return len(p.carried) > 0
+	return len(p.written) > 0
 }
 
 // LimitGrowth makes the transaction fail with ErrFull if the catalog is full and the transaction

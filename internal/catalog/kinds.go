@@ -92,7 +92,7 @@ var (
 	clients = descriptor[*argonv1.ClientCertificate]{
 		kind:         KindClient,
 		prefix:       statePrefix + KindClient + "/",
-		fresh:        func() *argonv1.ClientCertificate { return &argonv1.ClientCertificate{} },
+		newRecord:    func() *argonv1.ClientCertificate { return &argonv1.ClientCertificate{} },
 		id:           (*argonv1.ClientCertificate).GetSerial,
 		prepare:      func(*argonv1.ClientCertificate) {},
 		revision:     (*argonv1.ClientCertificate).GetRevision,
@@ -105,7 +105,7 @@ var (
 		kind:          "token",
 		prefix:        tokensPrefix,
 		transactional: true,
-		fresh:         func() *argonv1.Token { return &argonv1.Token{} },
+		newRecord:     func() *argonv1.Token { return &argonv1.Token{} },
 		id:            (*argonv1.Token).GetId,
 		prepare:       func(*argonv1.Token) {},
 		revision:      (*argonv1.Token).GetRevision,
@@ -117,7 +117,7 @@ var (
 	leases = descriptor[*argonv1.Lease]{
 		kind:         KindLease,
 		prefix:       leasePrefix,
-		fresh:        func() *argonv1.Lease { return &argonv1.Lease{} },
+		newRecord:    func() *argonv1.Lease { return &argonv1.Lease{} },
 		id:           (*argonv1.Lease).GetServerId,
 		setRevisions: func(r *argonv1.Lease, changed, _ int64) { r.Revision = changed },
 	}.in(func(st *State) *Records[*argonv1.Lease] { return &st.Leases }, nil).
@@ -128,7 +128,7 @@ var (
 	volumeStatus = descriptor[*argonv1.VolumeStatus]{
 		kind:         KindVolumeStatus,
 		prefix:       statePrefix + KindVolumeStatus + "/",
-		fresh:        func() *argonv1.VolumeStatus { return &argonv1.VolumeStatus{} },
+		newRecord:    func() *argonv1.VolumeStatus { return &argonv1.VolumeStatus{} },
 		id:           (*argonv1.VolumeStatus).GetVolumeId,
 		setRevisions: func(*argonv1.VolumeStatus, int64, int64) {},
 	}.in(func(st *State) *Records[*argonv1.VolumeStatus] { return &st.VolumeStatus }, nil).
@@ -137,7 +137,7 @@ var (
 	usage = descriptor[*argonv1.Usage]{
 		kind:         KindUsage,
 		prefix:       statePrefix + KindUsage + "/",
-		fresh:        func() *argonv1.Usage { return &argonv1.Usage{} },
+		newRecord:    func() *argonv1.Usage { return &argonv1.Usage{} },
 		id:           (*argonv1.Usage).GetServerId,
 		setRevisions: func(*argonv1.Usage, int64, int64) {},
 	}.in(func(st *State) *Records[*argonv1.Usage] { return &st.Usage }, nil).

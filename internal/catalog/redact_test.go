@@ -31,7 +31,7 @@ func TestPartHidesPrivateFields(t *testing.T) {
 	base.Machines.Put("bus", &argonv1.Machine{
 		Meta: meta("bus"), Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}}, Assignment: &argonv1.Assignment{ServerId: "me"},
 	})
-	p, part := &portion{serverID: "me", roster: &roster{}}, NewState()
+	p, part := &followerState{serverID: "me", roster: &roster{}}, NewState()
 	for _, step := range []struct {
 		name               string
 		assignment         *argonv1.Assignment

@@ -20,7 +20,7 @@ type Remote interface {
 	// Get returns a record, redacted as by State.Visible.
 	Get(ctx context.Context, ref Ref) (Record, error)
 	// CloudInit returns the user data and network configuration that a machine refers to.
-	FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error)
+	CloudInit(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error)
 	// ListEvents returns the caller's newest events. An empty kind or name matches every event.
 	ListEvents(ctx context.Context, limit int, kind, name string) ([]*argonv1.Event, error)
 	// Update replaces records atomically and returns the revision of the change.

@@ -85,7 +85,7 @@ func knownServersExist(known *argonv1.KnownServers, st *State) bool {
 }
 
 // otherServers returns the server records for a follower's initial update.
-func (p *portion) otherServers(st *State) (news []*argonv1.CatalogRecord, err error) {
+func (p *followerState) otherServers(st *State) (news []*argonv1.CatalogRecord, err error) {
 	for id, s := range st.Servers.All() {
 		if id == p.serverID || p.kept != nil && s.GetMeta().GetRevision() <= p.kept.GetRevision() {
 			continue

@@ -398,7 +398,7 @@ func leasesOf(changes Changes) map[Ref]struct{} {
 }
 
 // followerState tracks the part of the catalog that has been sent to one server.
-type portion struct {
+type followerState struct {
 	serverID string
 	// volumeIDs lists the volumes that the server's clients need.
 	volumeIDs []string
@@ -412,7 +412,7 @@ type portion struct {
 // advance returns the records to send to bring the server up to a newer state. changes must list
 // every difference from the previous state. The cost is linear in the number of changes and, if
 // they affect the scope, in the size of the scope.
-func (p *portion) advance(st *State, changes Changes, volumeIDs []string) (updates []*argonv1.CatalogRecord, err error) {
+func (p *followerState) advance(st *State, changes Changes, volumeIDs []string) (updates []*argonv1.CatalogRecord, err error) {
 	before := p.scope
 	now := before
 	now.st = st

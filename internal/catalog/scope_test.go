@@ -81,7 +81,7 @@ func TestScopeTracksChanges(t *testing.T) {
 		perhaps := rapid.SampledFrom([]string{"", "", "a", "b", "c", "d"})
 		server := rapid.SampledFrom([]string{"", "s1", "s2", "s3"})
 		st, kept := NewState(), NewState()
-		p := &portion{serverID: "s1", roster: &roster{}}
+		p := &followerState{serverID: "s1", roster: &roster{}}
 		everybody, l := newSubscriberIndex(), &subscriber{pending: Changes{All: true}, wake: make(chan struct{}, 1)}
 		everybody.all[l] = struct{}{}
 		var volumeIDs []string
@@ -220,7 +220,7 @@ func TestServerScope(t *testing.T) {
 	}
 	machine("published", &argonv1.Assignment{ServerId: "other"}).Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 80}}
 	st.Relink()
-	p := &portion{serverID: "me", roster: &roster{}}
+	p := &followerState{serverID: "me", roster: &roster{}}
 	news, err := p.advance(st, Changes{All: true}, nil)
 	got := formatRefs(applyUpdates(t, NewState(), news, err))
 	const want = "[checkpoint checkpoint of me floating-ip leads to me image image of me " + "machine comes to me machine has a disk on me machine has a disk on other machine published machine ran on me machine runs on me " + "network outside me " + "server me server other " + "volume disk of me volume disk that comes to me volume memory of me volume parent of me volume replica on me]"
@@ -324,7 +324,7 @@ func BenchmarkPart(b *testing.B) {
 		b.Run(fmt.Sprintf("servers=%d", servers), func(b *testing.B) {
 			var size, small int
 			for b.Loop() {
-				news, err := (&portion{serverID: id("s", 0), roster: &roster{}}).advance(st, Changes{All: true}, nil)
+				news, err := (&followerState{serverID: id("s", 0), roster: &roster{}}).advance(st, Changes{All: true}, nil)
 				if err != nil {
 					b.Fatal(err)
 				}

@@ -67,7 +67,7 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	}()
 	l := v.subscribe()
 	defer v.unsubscribe(l)
-	s := &followerSession{view: v, listener: l, responses: answers, portion: portion{serverID: serverID, roster: &v.roster}}
+	s := &followerSession{view: v, listener: l, responses: answers, portion: followerState{serverID: serverID, roster: &v.roster}}
 	var news <-chan struct{} // nil before the follower's first request and while changes are being batched
 	var gathered <-chan time.Time
 	for {
@@ -101,7 +101,7 @@ type followerSession struct {
 	view      *View
 	listener  *subscriber
 	responses Responses
-	portion   portion
+	portion   followerState
 	cluster   *argonv1.Cluster
 	full      bool
 	// keepalives tracks the goroutines that tell the follower to keep waiting. They send one at a
@@ -205,7 +205,7 @@ func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool
 	waiting, over := context.WithCancel(ctx)
 	defer over()
 	s.keepalives.Go(func() {
-		for backoff.Sleep(waiting, s.view.silence/2) == nil {
+		for backoff.Sleep(waiting, s.view.baseIdleTimeout/2) == nil {
 			s.sending.Lock()
 			_ = s.responses.Send(&argonv1.FollowCatalogResponse{More: true}) // a broken stream is detected by the next response
 			s.sending.Unlock()

@@ -108,7 +108,7 @@ func (m muted) Send(r *argonv1.FollowCatalogResponse) error {
 }
 
 // partialViewFixture is a cluster with two voters and one non-voting server.
-type partWorld struct {
+type partialViewFixture struct {
 	*voters
 	store *catalog.Store
 	ids   map[string]string
@@ -116,10 +116,10 @@ type partWorld struct {
 	votes atomic.Bool
 }
 
-func newPartWorld(t *testing.T) *partWorld {
+func newPartialViewFixture(t *testing.T) *partialViewFixture {
 	t.Helper()
 	s, _ := newStore(t)
-	w := &partWorld{voters: &voters{views: map[string]*catalog.View{}}, store: s, ids: map[string]string{}}
+	w := &partialViewFixture{voters: &voters{views: map[string]*catalog.View{}}, store: s, ids: map[string]string{}}
 	for name, role := range map[string]argonv1.VoterRole{
 		"one": argonv1.VoterRole_VOTER_ROLE_VOTER, "two": argonv1.VoterRole_VOTER_ROLE_VOTER, "me": argonv1.VoterRole_VOTER_ROLE_CLIENT,
 	} {
@@ -137,7 +137,7 @@ func newPartWorld(t *testing.T) *partWorld {
 }
 
 // newView returns a fresh view for the non-voting server, as after a restart.
-func (w *partWorld) newView(t *testing.T) *catalog.View {
+func (w *partialViewFixture) newView(t *testing.T) *catalog.View {
 	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
 		ServerID: w.ids["me"], Whole: func(*catalog.State) bool { return w.votes.Load() }, Follow: w.follow(w.ids["me"]),
 	})
@@ -153,7 +153,7 @@ func (w *partWorld) newView(t *testing.T) *catalog.View {
 }
 
 // run creates a machine that is assigned to a server.
-func (w *partWorld) run(t *testing.T, name, on string) *argonv1.Machine {
+func (w *partialViewFixture) run(t *testing.T, name, on string) *argonv1.Machine {
 	t.Helper()
 	m := machine(name)
 	m.Assignment = &argonv1.Assignment{ServerId: w.ids[on]}
@@ -166,7 +166,7 @@ func (w *partWorld) run(t *testing.T, name, on string) *argonv1.Machine {
 // A non-voter receives the records in its scope as soon as they are written, and is not woken by
 // other changes.
 func TestPartialView(t *testing.T) {
-	w := newPartWorld(t)
+	w := newPartialViewFixture(t)
 	mine := w.run(t, "mine", "me")
 	if st := synced(t, w.view); st.ScopeServerID != w.ids["me"] || st.Machines.Len() != 1 || st.Servers.Len() != 3 || st.Cluster.GetId() != "c" {
 		t.Errorf("partial view has %d machines, %d servers and cluster %v", st.Machines.Len(), st.Servers.Len(), st.Cluster)
@@ -206,7 +206,7 @@ func (firstRequest) Receive() (*argonv1.FollowCatalogRequest, error) {
 
 // A view switches to another voter when its source stops responding.
 func TestPartialViewLeavesSilentVoter(t *testing.T) {
-	w := newPartWorld(t)
+	w := newPartialViewFixture(t)
 	for _, silent := range []string{"one", "two"} { // the view follows one of them
 		w.silent.Store(silent, true)
 		m := w.run(t, "while "+silent+" is silent", "me")
@@ -220,7 +220,7 @@ func TestPartialViewLeavesSilentVoter(t *testing.T) {
 
 // A server still gets the catalog if the voters are too old to serve partial views.
 func TestPartialViewWithOldVoters(t *testing.T) {
-	w := newPartWorld(t)
+	w := newPartialViewFixture(t)
 	w.run(t, "mine", "me")
 	w.old = true // applies to new calls
 	if st := synced(t, w.newView(t)); st.ScopeServerID != "" || st.Machines.Len() != 1 {
@@ -231,7 +231,7 @@ func TestPartialViewWithOldVoters(t *testing.T) {
 // A server's first state must not be the stale state of a partitioned voter, or the server would
 // treat its own guests as terminated.
 func TestPartialViewStartsAtLatestRevision(t *testing.T) {
-	w := newPartWorld(t)
+	w := newPartialViewFixture(t)
 	cutOff := catalog.NewView(w.store, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -253,7 +253,7 @@ func TestPartialViewStartsAtLatestRevision(t *testing.T) {
 // A view becomes full when its server becomes a voter, and partial again when it stops voting.
 // Throughout, the view contains the server's scope and its revision never decreases.
 func TestViewSwitchesBetweenPartialAndFull(t *testing.T) {
-	w := newPartWorld(t)
+	w := newPartialViewFixture(t)
 	w.run(t, "mine", "me")
 	w.run(t, "other", "one")
 	synced(t, w.view)
@@ -295,7 +295,7 @@ func TestViewSwitchesBetweenPartialAndFull(t *testing.T) {
 
 // An included volume stays in the view until it is released.
 func TestIncludedVolume(t *testing.T) {
-	w := newPartWorld(t)
+	w := newPartialViewFixture(t)
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "v"}}
 	if err := w.store.Volumes.Create(t.Context(), v); err != nil {
 		t.Fatal(err)
@@ -317,7 +317,7 @@ func TestIncludedVolume(t *testing.T) {
 // When a view switches sources, the new source does not resend the server records that the view
 // already has, and the view misses no change to them.
 func TestPartialViewKeepsServers(t *testing.T) {
-	w := newPartWorld(t)
+	w := newPartialViewFixture(t)
 	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}, Roles: record.AllRoles()}
 	for _, c := range []struct {
 		what      string

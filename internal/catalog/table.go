@@ -51,7 +51,7 @@ func (t descriptor[T]) nameKey(name string) string { return namesPrefix + t.kind
 
 // decode decodes a record from its etcd key-value pair.
 func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {
-	r := t.fresh()
+	r := t.newRecord()
 	if err := proto.Unmarshal(kv.Value, r); err != nil {
 		return r, fmt.Errorf("catalog: damaged %s record: %w", t.kind, err)
 	}

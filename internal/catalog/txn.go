@@ -264,7 +264,7 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 		return 0, fmt.Errorf("catalog: write %s: %w", changes[0].what, err)
 	}
 	if !res.Succeeded {
-		return 0, blame(all, readResults(res))
+		return 0, failedGuardError(all, readResults(res))
 	}
 	for _, id := range apart.released {
 		// Content that cannot be deleted now is garbage-collected later.
@@ -287,7 +287,7 @@ func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
 
 // failedGuardError returns the error of the first guard that failed. found holds what the
 // transaction read at each guard's key, or nil for a missing key.
-func blame(changes []change, found []*mvccpb.KeyValue) error {
+func failedGuardError(changes []change, found []*mvccpb.KeyValue) error {
 	for _, c := range changes {
 		for i, g := range c.guards {
 			if g.holds(found[i]) {

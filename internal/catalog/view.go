@@ -40,9 +40,9 @@ var followBackoff = backoff.Exponential{Initial: 50 * time.Millisecond, Max: tim
 // Its state is a consistent snapshot that may be stale: while etcd is unavailable, the view does
 // not change. It never moves backwards and never exposes part of a transaction.
 type View struct {
-	store   *Store
-	log     *slog.Logger
-	silence time.Duration
+	store           *Store
+	log             *slog.Logger
+	baseIdleTimeout time.Duration
 	// source is nil for a view that always holds the full catalog.
 	source *Source
 	// progressRequests makes Run request a progress notification.
@@ -87,7 +87,7 @@ type View struct {
 func NewView(s *Store, log *slog.Logger) *View {
 	turns := max(1, runtime.GOMAXPROCS(0)/2)
 	return &View{
-		store: s, log: log, silence: watchIdleTimeout, progressRequests: make(chan struct{}, 1), lastHeard: time.Now(),
+		store: s, log: log, baseIdleTimeout: watchIdleTimeout, progressRequests: make(chan struct{}, 1), lastHeard: time.Now(),
 		ended: make(chan struct{}), volumes: map[string]int{}, ofVolume: map[string]chan struct{}{},
 		advanced: make(chan struct{}), changed: make(chan struct{}), feeds: map[*Feed]struct{}{},
 		subscribers: newSubscriberIndex(), updateSlots: make(chan struct{}, turns), initialSlots: make(chan struct{}, turns),
@@ -263,9 +263,9 @@ func ScaleTimeout(d time.Duration, servers int) time.Duration {
 // idleTimeout returns the watch idle timeout, scaled to the cluster size.
 func (v *View) idleTimeout() time.Duration {
 	if st := v.State(); st != nil {
-		return ScaleTimeout(v.silence, st.Servers.Len())
+		return ScaleTimeout(v.baseIdleTimeout, st.Servers.Len())
 	}
-	return v.silence
+	return v.baseIdleTimeout
 }
 
 // pageTimeout returns the timeout for reading one page of the catalog. It starts short, because a

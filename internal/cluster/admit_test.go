@@ -20,7 +20,7 @@ import (
 // single-use token.
 func TestConcurrentAdmissions(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	ask := func(token, name, address string) error {
 		_, request, err := pki.NewRequest()
@@ -72,7 +72,7 @@ func TestConcurrentAdmissions(t *testing.T) {
 // network's subnet.
 func TestAdmissionWithNetworks(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	err := a.member.Store().Networks.Create(t.Context(), &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{w.prefix + "128/25"}}},
@@ -98,7 +98,7 @@ func TestAdmissionWithNetworks(t *testing.T) {
 // concurrently.
 func TestMultiUseToken(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	token, rec, err := a.member.Admission.CreateToken(t.Context(), 3, time.Hour)
 	if err != nil {
@@ -144,7 +144,7 @@ func TestMultiUseToken(t *testing.T) {
 // deleted.
 func TestExpiredTokenRetention(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	listed := func() int {
 		list, err := a.member.Admission.ListTokens(t.Context())
@@ -168,7 +168,7 @@ func TestExpiredTokenRetention(t *testing.T) {
 
 func TestAdmitRefusesLoopback(t *testing.T) {
 	t.Parallel()
-	a := newWorld(t).first()
+	a := newTestCluster(t).first()
 	_, request, err := pki.NewRequest()
 	mustSucceed(t, err)
 	p, err := a.member.activeSession()

@@ -24,7 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
-func (w *world) joinConfined(voter *testServer) *testServer {
+func (w *testCluster) joinConfined(voter *testServer) *testServer {
 	w.t.Helper()
 	s := w.server()
 	if err := s.joinWith(voter.token(time.Hour), "confined", argonv1.Role_ROLE_COMPUTE); err != nil {
@@ -51,7 +51,7 @@ func errorOf[T any](_ T, err error) error { return err }
 
 func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 	t.Parallel()
-	w, ctx := newWorld(t), t.Context()
+	w, ctx := newTestCluster(t), t.Context()
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -146,7 +146,7 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 func TestVoterLimitsRequestCost(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	voter := newWorld(t).first()
+	voter := newTestCluster(t).first()
 	// Create the app's record, because the keys of an app without one would be garbage-collected.
 	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
@@ -218,7 +218,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 
 func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 	t.Parallel()
-	voter := newWorld(t).first()
+	voter := newTestCluster(t).first()
 	c := voter.appClient("p")
 	before, err := etcdserverpb.NewMaintenanceClient(voter.appEtcd().ActiveConnection()).Status(t.Context(), &etcdserverpb.StatusRequest{})
 	if err != nil {

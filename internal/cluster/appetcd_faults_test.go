@@ -24,7 +24,7 @@ import (
 
 // startAppServices serves the cluster services for one app instance on each server, and returns
 // their clients.
-func (w *world) app() []*client.Client {
+func (w *testCluster) startAppServices() []*client.Client {
 	w.t.Helper()
 	parts, err := w.all[0].member.activeSession()
 	if err == nil {
@@ -61,7 +61,7 @@ func (w *world) app() []*client.Client {
 // killAppEtcdMembers crashes the members of the app etcd in turn, choosing the leader in every
 // second round. Two members are sometimes down at once, because a crash may not have been detected
 // when the next round starts. The members are restarted as after a real crash.
-func (w *world) killAppEtcdMembers(rounds int) {
+func (w *testCluster) killAppEtcdMembers(rounds int) {
 	for i := range rounds {
 		time.Sleep(700 * time.Millisecond)
 		victim := w.all[i%len(w.all)]
@@ -90,12 +90,12 @@ const killRounds = 8
 // killed is closed after the last round.
 func startFaultyApp(t *testing.T) (copies []*client.Client, killed <-chan struct{}) {
 	t.Helper()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	a.appEtcd()
 	w.waitForAppEtcdMembers(a, a, b, c)
-	copies = w.app()
+	copies = w.startAppServices()
 	if _, err := copies[0].Put(t.Context(), "x", []byte("0")); err != nil {
 		t.Fatal(err)
 	}

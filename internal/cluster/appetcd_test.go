@@ -24,7 +24,7 @@ func (s *testServer) appEtcd() *clientv3.Client {
 }
 
 // waitForAppEtcdMembers waits until the members of the app etcd are exactly the given servers.
-func (w *world) waitForAppEtcdMembers(asked *testServer, servers ...*testServer) {
+func (w *testCluster) waitForAppEtcdMembers(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
 	w.until("the expected app etcd members", func() error {
 		c, err := asked.member.Store().Cluster(w.t.Context())
@@ -48,7 +48,7 @@ func (w *world) waitForAppEtcdMembers(asked *testServer, servers ...*testServer)
 // as its members, and keeps its data when the voters change.
 func TestAppEtcdFollowsVoters(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	if a.member.appEtcd.Running() {
 		t.Error("app etcd is running before its first use")

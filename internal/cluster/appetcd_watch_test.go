@@ -19,7 +19,7 @@ func TestVoterLimitsWatchCost(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
-	voter := newWorld(t).first()
+	voter := newTestCluster(t).first()
 	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
 	}

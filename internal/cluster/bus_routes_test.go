@@ -46,7 +46,7 @@ func openRoute(from, to *testServer) (net.Conn, error) {
 // A NATS route carries the messages of every account, so only trusted servers may open one.
 func TestMeshRoutesNeedTrust(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter, peer := w.first(), w.join()
 	confined := w.joinConfined(voter)
 	var revoked atomic.Bool

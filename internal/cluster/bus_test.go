@@ -22,7 +22,7 @@ func (d unixDialer) Dial(string, string) (net.Conn, error) { return net.Dial("un
 // TestBusBetweenServers checks that servers authenticate their bus routes with their certificates.
 func TestBusBetweenServers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	w.first()
 	w.join()
 	var copies []*nats.Conn

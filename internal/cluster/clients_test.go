@@ -15,7 +15,7 @@ import (
 // certificate unexpired.
 func TestRevocationsSurviveClockSkew(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	issue := func(name string) {
 		t.Helper()

@@ -67,7 +67,7 @@ func renewOnce(ctx context.Context, open func(context.Context) (etcdserverpb.Lea
 // TestCompromisedServer uses a confined server's credentials as an intruder would.
 func TestCompromisedServer(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.server()
 	ctx, voter := t.Context(), a.member.Store()
 	_, err := voter.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.Settings.Lease = durationpb.New(time.Minute) })
@@ -164,12 +164,12 @@ func TestCompromisedServer(t *testing.T) {
 			t.Errorf("another server's machine is %v, %v", m, err)
 		}
 		for _, m := range []*argonv1.Machine{mine, theirs} {
-			if _, err := typed.FirstBoot(ctx, m.GetMeta().GetId(), theirs.GetSpec().GetCloudInit().GetContentId()); status.Code(err) != codes.PermissionDenied {
+			if _, err := typed.CloudInit(ctx, m.GetMeta().GetId(), theirs.GetSpec().GetCloudInit().GetContentId()); status.Code(err) != codes.PermissionDenied {
 				t.Errorf("foreign user data by way of machine %s: got %v, want a refusal", m.GetMeta().GetName(), err)
 			}
 		}
-		mustSucceed(t, b.member.Backups.TakeCopy(ctx))
-		copies, err := recovery.ListCopies(b.member.dir)
+		mustSucceed(t, b.member.Backups.TakeBackup(ctx))
+		copies, err := recovery.ListBackups(b.member.dir)
 		mustSucceed(t, err)
 		if raw, err := os.ReadFile(copies[0].Path); err != nil || bytes.Contains(raw, []byte(private)) {
 			t.Errorf("its copy of the catalog has private data, or cannot be read: %v", err)
@@ -214,7 +214,7 @@ func TestCompromisedServer(t *testing.T) {
 // even on a connection that it opened earlier.
 func TestDemotedServer(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	ctx, direct := t.Context(), b.member.Client()
 	watch := direct.Watch(ctx, "news", clientv3.WithCreatedNotify())
@@ -259,7 +259,7 @@ func TestCertificateNamesAreFixed(t *testing.T) {
 
 func TestTokenRoles(t *testing.T) {
 	t.Parallel()
-	a := newWorld(t).first()
+	a := newTestCluster(t).first()
 	_, request, err := pki.NewRequest()
 	mustSucceed(t, err)
 	type roles = []argonv1.Role

@@ -24,7 +24,7 @@ import (
 // obtain neither the cluster's keys nor a vote.
 func TestConfinedServer(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	b := w.server()
 	if err := b.joinWith(a.token(time.Hour), "s2", argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE); err != nil {
@@ -70,14 +70,14 @@ func TestConfinedServer(t *testing.T) {
 
 	// The server's catalog copies contain no keys, but can still restore the cluster if all voters
 	// are lost.
-	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
+	if err := b.member.Backups.TakeBackup(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	key, err := a.member.Store().GetSecret(t.Context(), pki.CAKeySecret)
 	if err != nil {
 		t.Fatal(err)
 	}
-	copies, err := recovery.ListCopies(b.member.dir)
+	copies, err := recovery.ListBackups(b.member.dir)
 	if err != nil || len(copies) == 0 {
 		t.Fatalf("%d copies, %v", len(copies), err)
 	}
@@ -109,7 +109,7 @@ func TestConfinedServer(t *testing.T) {
 // then its etcd membership.
 func TestVoteRoleChange(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	b := w.join()
 	c := w.server()
@@ -142,7 +142,7 @@ func TestVoteRoleChange(t *testing.T) {
 // server for a removed one.
 func TestNewServerIsNotRefused(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	behind := catalog.NewView(a.member.Store(), a.options.Log)
 	ctx, halt := context.WithCancel(t.Context())

@@ -24,7 +24,7 @@ import (
 // compromised.
 func TestIntroductionLimitsTheResponse(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
 	body, err := proto.Marshal(&argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
@@ -44,7 +44,7 @@ func TestIntroductionLimitsTheResponse(t *testing.T) {
 // A compromised server must not make the leader send requests to the leader's loopback interface.
 func TestIntroductionFollowsNoRedirects(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter := w.first()
 	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
 	defer internal.Close()
@@ -62,7 +62,7 @@ func TestIntroductionFollowsNoRedirects(t *testing.T) {
 // could choose an endpoint could redirect catalog requests to another port of a voter.
 func TestConfinedServerIsNotEtcdEndpoint(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
 	want := []string{identity.URL(voter.options.Address, voter.options.Ports.Etcd)}
@@ -91,7 +91,7 @@ func TestConfinedServerIsNotEtcdEndpoint(t *testing.T) {
 // as an etcd endpoint, although it can still present its earlier certificate.
 func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
 	w.until("the voter to save both endpoints", func() error {

@@ -15,7 +15,7 @@ import (
 // when it fails.
 func TestLeaderFailover(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	if id := leader(w, b); id != a.member.ID() {
@@ -33,7 +33,7 @@ func TestLeaderFailover(t *testing.T) {
 	}
 }
 
-func leader(w *world, s *testServer) (id string) {
+func leader(w *testCluster, s *testServer) (id string) {
 	w.t.Helper()
 	w.until("a leader", func() error {
 		if id = s.member.Election.LeaderID(w.t.Context()); id == "" {
@@ -48,7 +48,7 @@ func leader(w *world, s *testServer) (id string) {
 // a lease to expire, and that the previous leader steps down.
 func TestLeaderFollowsEtcd(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	w.electEtcd(b)
@@ -67,7 +67,7 @@ func TestLeaderFollowsEtcd(t *testing.T) {
 }
 
 // electEtcd transfers etcd leadership to the given server.
-func (w *world) electEtcd(next *testServer) {
+func (w *testCluster) electEtcd(next *testServer) {
 	w.t.Helper()
 	id, _ := next.member.catalogEtcd.ID()
 	w.until("etcd leadership on "+next.member.Name(), func() error {
@@ -85,7 +85,7 @@ func (w *world) electEtcd(next *testServer) {
 }
 
 // waitForLeader waits until the given server is the only one that runs the leader's loops.
-func (w *world) waitForLeader(leader *testServer) {
+func (w *testCluster) waitForLeader(leader *testServer) {
 	w.t.Helper()
 	w.until(leader.member.Name()+" to be the only leader", func() error {
 		for _, s := range w.all {

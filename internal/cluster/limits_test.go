@@ -39,7 +39,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	t.Parallel()
 	// Two padded requests fit into half of the byte limit, with a wide margin on both sides.
 	const padding, maxBytes = 60 << 10, 300 << 10
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter := w.server()
 	voter.member.confinement.PortLimits.Bytes = maxBytes
 	voter.create()
@@ -105,7 +105,7 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 
 func TestDemotedServerLosesAppsEtcd(t *testing.T) {
 	t.Parallel()
-	w, ctx := newWorld(t), t.Context()
+	w, ctx := newTestCluster(t), t.Context()
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -37,7 +37,7 @@ func (s *testServer) createMachine(name string, n int) (*argonv1.Machine, error)
 // frees space.
 func TestCatalogQuota(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	w.quota = 24 * mib
 	s := w.first()
 	store, ctx := s.member.Store(), t.Context()
@@ -97,7 +97,7 @@ func TestCatalogQuota(t *testing.T) {
 	// The event is written after the space becomes available.
 	w.until("both events", func() error {
 		list, err := store.Events.List(ctx, 2, catalog.EventFilter{Kind: "catalog"})
-		if err == nil && (len(list) != 2 || list[0].GetReason() != "catalog-full" || list[1].GetReason() != "catalog-has-room") {
+		if err == nil && (len(list) != 2 || list[0].GetReason() != "catalog-full" || list[1].GetReason() != "catalog-space-recovered") {
 			err = fmt.Errorf("got events %v", list)
 		}
 		return err
@@ -108,7 +108,7 @@ func TestCatalogQuota(t *testing.T) {
 // again after the data is deleted.
 func TestFullEtcdRecovers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	w.quota = 4 * mib
 	s := w.first()
 	ctx, cli := t.Context(), s.member.Client()
@@ -133,7 +133,7 @@ func TestFullEtcdRecovers(t *testing.T) {
 // follows.
 func TestQuietCatalogRecovers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	w.quota = 4 * mib
 	s := w.first()
 	ctx, cli := t.Context(), s.member.Client()
@@ -155,14 +155,14 @@ func TestQuietCatalogRecovers(t *testing.T) {
 	if _, err := cli.Delete(ctx, "/elsewhere/", clientv3.WithPrefix()); err != nil {
 		t.Fatal(err)
 	}
-	waitForEvent("catalog-has-room")
+	waitForEvent("catalog-space-recovered")
 }
 
 // TestDefragmentation checks that the voters defragment their databases one at a time, the leader
 // last, while the catalog stays available and no lease is lost.
 func TestDefragmentation(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	w.quota = 100 * mib
 	a := w.first()
 	b, c := w.join(), w.join()

@@ -157,7 +157,7 @@ func Open(opts Options) (*Member, error) {
 	m.appEtcd.Init("", opts.Log)
 	m.confinement.Init(opts.Log)
 	m.buildComponents()
-	if err := errors.Join(m.dir.ResumeStaged(), recovery.ClearCopying(m.dir)); err != nil {
+	if err := errors.Join(m.dir.ResumeStaged(), recovery.RemoveIncompleteBackups(m.dir)); err != nil {
 		return nil, err
 	}
 	id, creds, err := m.dir.Load()

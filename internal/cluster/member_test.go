@@ -28,7 +28,7 @@ import (
 
 func TestJoin(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	used := a.token(time.Hour)
 	b := w.server()
@@ -38,7 +38,7 @@ func TestJoin(t *testing.T) {
 	b.up()
 	b.checkWritable()
 
-	other := newWorld(t).first()
+	other := newTestCluster(t).first()
 	foreign := other.token(time.Hour)
 	expired := a.token(time.Nanosecond)
 	damaged := a.token(time.Hour)
@@ -83,7 +83,7 @@ func sha256Of(t *testing.T, s *testServer) [32]byte {
 
 func TestDirectories(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	a.down()
 	file := filepath.Join(a.options.Dir, "server.json")
@@ -147,7 +147,7 @@ func TestDirectories(t *testing.T) {
 // voter is replaced, and that the cluster stays available throughout.
 func TestVotersFollowServers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	w.waitVoters(a, a)
 	b := w.join()
@@ -183,7 +183,7 @@ func TestVotersFollowServers(t *testing.T) {
 // TestQuorumIsLostAndReturns stops a quorum of voters and restarts them in a different order.
 func TestQuorumIsLostAndReturns(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	for range 2 {
@@ -207,7 +207,7 @@ func TestQuorumIsLostAndReturns(t *testing.T) {
 // TestStopWithoutAQuorum checks that a voter can be stopped while it waits for quorum.
 func TestStopWithoutAQuorum(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	for _, s := range []*testServer{a, b, c} {
@@ -232,7 +232,7 @@ func TestStopWithoutAQuorum(t *testing.T) {
 // bootstrap a cluster of its own.
 func TestHalfJoinedEtcd(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	b.down()
 	if err := os.MkdirAll(filepath.Join(b.member.dir.CatalogData(), "member", "snap"), 0o700); err != nil {
@@ -252,7 +252,7 @@ func TestHalfJoinedEtcd(t *testing.T) {
 // restarted immediately. A member that forgot its Raft votes could vote twice in one term.
 func TestVoterKeepsItsData(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	b.cancel()
@@ -290,7 +290,7 @@ func TestVoterKeepsItsData(t *testing.T) {
 // serving until another server replaces it.
 func TestOnlyVoterIsRemoved(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	id, _ := a.member.catalogEtcd.ID()
 	rec, err := a.member.Server(t.Context())
@@ -349,9 +349,9 @@ func handshake(t *testing.T, server, client *tls.Config) error {
 
 func TestTLS(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
-	x := newWorld(t).first()
+	x := newTestCluster(t).first()
 	clients := func(s *testServer) *tls.Config { return s.member.ServerTLS(tls.RequireAndVerifyClientCert) }
 	nobody := &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}
 	old := b.member.ClientTLS(a.member.ID())
@@ -378,7 +378,7 @@ func TestTLS(t *testing.T) {
 
 func TestClientCertificate(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	key, request, err := pki.NewRequest()
 	if err != nil {
@@ -430,7 +430,7 @@ func TestClientCertificate(t *testing.T) {
 // is replaced.
 func TestLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	renewed := func() int {
 		a.mu.Lock()
@@ -473,7 +473,7 @@ func TestLease(t *testing.T) {
 // one. Wall clock steps must have no effect.
 func TestHoldLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	ttl := func() int {
 		if err := a.view.Sync(t.Context()); err != nil {
@@ -525,7 +525,7 @@ func TestHoldLease(t *testing.T) {
 // effect only after the supervisor has been notified.
 func TestLeaseTTLChange(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	for _, want := range []time.Duration{8 * time.Second, 4 * time.Second} {
 		_, err := a.member.Store().ChangeCluster(t.Context(), func(c *argonv1.Cluster) { c.Settings = &argonv1.Settings{Lease: durationpb.New(want)} })

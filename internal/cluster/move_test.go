@@ -22,7 +22,7 @@ func (s *testServer) move(host int) {
 
 // waitForAddresses waits until the server records and etcd's member list have the servers' current
 // addresses.
-func (w *world) waitForAddresses(asked *testServer, servers ...*testServer) {
+func (w *testCluster) waitForAddresses(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
 	w.until("the new addresses", func() error {
 		ctx := w.t.Context()
@@ -56,7 +56,7 @@ func (w *world) waitForAddresses(asked *testServer, servers ...*testServer) {
 // and the first server. Each announces its address, and servers that were down at the time find it.
 func TestServersMove(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	d := w.join()
 	w.waitVoters(a, a, b, c)
@@ -89,7 +89,7 @@ func TestServersMove(t *testing.T) {
 }
 
 // waitForRestart waits until the servers have started and their addresses are recorded.
-func (w *world) waitForRestart(servers ...*testServer) {
+func (w *testCluster) waitForRestart(servers ...*testServer) {
 	w.t.Helper()
 	for _, s := range servers {
 		w.until("the catalog to reopen", func() error {
@@ -102,7 +102,7 @@ func (w *world) waitForRestart(servers ...*testServer) {
 }
 
 // moveAll restarts servers at new addresses, so that none knows the address of another.
-func (w *world) moveAll(host int, servers ...*testServer) {
+func (w *testCluster) moveAll(host int, servers ...*testServer) {
 	w.t.Helper()
 	for _, s := range servers {
 		s.down()
@@ -133,7 +133,7 @@ func (s *testServer) introduceTo(others ...*testServer) {
 // addresses of the others.
 func TestAllServersMove(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	d := w.join()
 	all := []*testServer{a, b, c, d}
@@ -151,7 +151,7 @@ func TestAllServersMove(t *testing.T) {
 // find it. Then both servers move, and one is given the other's address.
 func TestOnlyVoterMoves(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	a.move(101)
 	a.checkWritable()
@@ -183,7 +183,7 @@ func (s *testServer) checkPeerURLs(at map[uint64]string) (err error) {
 // member's previous address.
 func TestLogReplayKeepsNewAddress(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	a.move(101)
 	w.waitForAddresses(a, a)

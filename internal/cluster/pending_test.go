@@ -46,7 +46,7 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 	t.Parallel()
 	const capacity = 32
 	pending := peerlimit.NewPending(capacity)
-	voter := newWorld(t).server()
+	voter := newTestCluster(t).server()
 	voter.member.confinement.Pending = pending
 	voter.create()
 	voter.startMesh() // This also starts the app etcd.

@@ -164,7 +164,7 @@ func TestRestoreWithStaleInSyncSet(t *testing.T) {
 		unreachable, promoted uint32
 		want                  []byte
 	}
-	s := newWorld(t).first()
+	s := newTestCluster(t).first()
 	volumes := map[*mirroredVolume]testCase{}
 	var detached []*mirroredVolume
 	for _, atBackup := range []string{"new", "detached", "attached"} {

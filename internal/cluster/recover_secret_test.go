@@ -12,7 +12,7 @@ import (
 // server has it. Otherwise the key ID is cleared, so that a new key is generated.
 func TestRecoverWithSecrets(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	keys := secret.Keys{Dir: secret.Dir(a.options.Dir)}
 	id, err := keys.Generate()

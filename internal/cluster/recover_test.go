@@ -62,7 +62,7 @@ func (s *testServer) rejoin(at *testServer) error {
 // and a firewall rule. Admission requires the server to support both.
 func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	w.waitVoters(a, a)
 	network := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
@@ -88,7 +88,7 @@ func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
 // they rejoin.
 func TestRecoverFromOwnEtcd(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c := w.first(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	a.volume("d")
@@ -173,20 +173,20 @@ func (s *testServer) untilSuperseded() error {
 // which is damaged.
 func TestRecoverFromCopy(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	a.volume("d")
-	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
+	if err := b.member.Backups.TakeBackup(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	a.volume("later")
 	b.clockSkew.Store(int64(time.Minute)) // a backup's name has a resolution of one minute
-	if err := b.member.Backups.TakeCopy(t.Context()); err != nil {
+	if err := b.member.Backups.TakeBackup(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	a.down()
 	b.down()
-	all, err := recovery.ListCopies(identity.Dir(b.options.Dir))
+	all, err := recovery.ListBackups(identity.Dir(b.options.Dir))
 	if err != nil || len(all) != 2 {
 		t.Fatalf("got %d backups: %v", len(all), err)
 	}
@@ -225,7 +225,7 @@ func (s *testServer) backup(path string) {
 // TestRestoreBackup restores a backup on an empty host.
 func TestRestoreBackup(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	a.volume("d")
 	file := filepath.Join(t.TempDir(), "backup")
@@ -270,7 +270,7 @@ func TestRestoreBackup(t *testing.T) {
 // unchanged.
 func TestBadBackups(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a := w.first()
 	dir := t.TempDir()
 	good := filepath.Join(dir, "good")
@@ -280,7 +280,7 @@ func TestBadBackups(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.down()
-	other := newWorld(t)
+	other := newTestCluster(t)
 	o := other.first()
 	o.backup(filepath.Join(dir, "other"))
 	for name, b := range map[string][]byte{

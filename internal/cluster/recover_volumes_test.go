@@ -28,7 +28,7 @@ func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 	r, err := replicas.Get("v", 1)
 	mustSucceed(t, err)
 
-	w := newWorld(t)
+	w := newTestCluster(t)
 	s := w.first()
 	mustSucceed(t, s.member.Store().Volumes.Create(t.Context(), &argonv1.Volume{
 		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: size,

@@ -20,7 +20,7 @@ func TestRemovedServer(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*timeout)
 	defer cancel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	store, direct, keys := b.member.Store(), b.member.Client(), b.appEtcd()
 	rec, err := b.member.Server(ctx)
@@ -81,7 +81,7 @@ func TestRemovedServer(t *testing.T) {
 func TestRevokedServer(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
 	_, err := voter.member.Store().Servers.Update(ctx, hostile.member.ID(), func(s *argonv1.Server) error {

@@ -18,7 +18,7 @@ import (
 
 // age stops all servers and replaces their certificates with ones that have the given time left
 // until expiry.
-func (w *world) age(left time.Duration) {
+func (w *testCluster) age(left time.Duration) {
 	w.t.Helper()
 	certificates := map[*testServer][]byte{}
 	for _, s := range w.all {
@@ -80,7 +80,7 @@ func (s *testServer) waitRenewed(asked *testServer) {
 // valid, and existing connections keep working.
 func TestCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	w.age(pki.CertificateLifetime / 4)
 	// These configurations predate the renewal, like those of existing connections.
@@ -116,7 +116,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 // for so long that every certificate has expired.
 func TestRestartWithExpiredCertificates(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c, d := w.first(), w.join(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	w.age(-time.Hour)
@@ -142,7 +142,7 @@ func TestRestartWithExpiredCertificates(t *testing.T) {
 // Renewal is refused for a removed server, and for a caller that has a certificate without its key.
 func TestRenewalIsRefused(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	own := b.member.creds.Bundle().Certificate
 	_, request, err := pki.RequestForCertificate(&own)

@@ -43,7 +43,7 @@ func (s *testServer) client(name string) string {
 
 // waitRotationBlockedBy waits until the CA rotation has exactly one blocker, whose description
 // starts with the given prefix.
-func (w *world) waitRotationBlockedBy(asked *testServer, what string) {
+func (w *testCluster) waitRotationBlockedBy(asked *testServer, what string) {
 	w.t.Helper()
 	w.until("CA rotation", func() error {
 		st := asked.view.State()
@@ -59,7 +59,7 @@ func (w *world) waitRotationBlockedBy(asked *testServer, what string) {
 // get new certificates, then servers do, and finally the old CA is dropped.
 func TestCARotation(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	a, b, c, d := w.first(), w.join(), w.join(), w.join()
 	w.waitVoters(a, a, b, c)
 	if _, err := a.appEtcd().Put(t.Context(), "k", "v"); err != nil {

@@ -50,7 +50,7 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	const maxLeases, budgets = 3, 2 // one instance, and the spare budget
 	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	voter := w.server()
 	voter.member.confinement.MaxLeases = maxLeases
 	voter.create()

@@ -38,7 +38,7 @@ func (v silentVoter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // and the next leader would restart the failed server's lease from its full TTL.
 func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestCluster(t)
 	s, other := w.server(), w.prefix+"200"
 	if _, err := s.member.Init(t.Context(), &argonv1.InitRequest{ServerName: "s1", ClusterName: "test"}); err != nil {
 		t.Fatal(err)

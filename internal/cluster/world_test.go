@@ -45,16 +45,16 @@ func TestMain(m *testing.M) {
 const timeout = time.Minute // detects hangs; not a performance bound
 
 // testCluster is a set of servers in one process, each with a real etcd and real sockets.
-type world struct {
+type testCluster struct {
 	t      *testing.T
 	prefix string // prefix of the servers' addresses
 	all    []*testServer
 	quota  int64 // catalog quota; 0 means the default
 }
 
-func newWorld(t *testing.T) *world {
+func newTestCluster(t *testing.T) *testCluster {
 	t.Helper()
-	w := &world{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256))}
+	w := &testCluster{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256))}
 	// The first TempDir call registers the cleanup that removes the directories. If it were
 	// registered after ours, it would run while etcd is still using them, and etcd would exit the
 	// process.
@@ -72,7 +72,7 @@ func newWorld(t *testing.T) *world {
 
 // testServer is one server of a testCluster.
 type testServer struct {
-	w       *world
+	w       *testCluster
 	options Options
 	member  *Member
 
@@ -93,7 +93,7 @@ type testServer struct {
 }
 
 // server creates an unconfigured server.
-func (w *world) server() *testServer {
+func (w *testCluster) server() *testServer {
 	w.t.Helper()
 	s := &testServer{w: w, options: Options{
 		Dir: w.t.TempDir(), Address: fmt.Sprintf("%s%d", w.prefix, len(w.all)+1),
@@ -277,7 +277,7 @@ func (s *testServer) down() {
 }
 
 // first creates a server and initializes the cluster on it.
-func (w *world) first() *testServer {
+func (w *testCluster) first() *testServer {
 	w.t.Helper()
 	return w.server().create()
 }
@@ -298,7 +298,7 @@ func (s *testServer) create() *testServer {
 }
 
 // join adds a server.
-func (w *world) join() *testServer {
+func (w *testCluster) join() *testServer {
 	w.t.Helper()
 	s := w.server()
 	if err := s.joinWith(w.all[0].token(time.Hour), fmt.Sprintf("s%d", len(w.all))); err != nil {
@@ -335,7 +335,7 @@ func (s *testServer) joinWith(token, name string, roles ...argonv1.Role) error {
 	return err
 }
 
-func (w *world) until(what string, f func() error) {
+func (w *testCluster) until(what string, f func() error) {
 	w.t.Helper()
 	var err error
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
@@ -348,7 +348,7 @@ func (w *world) until(what string, f func() error) {
 
 // waitVoters waits until exactly these servers are voters, both in the records and in their running
 // etcd members.
-func (w *world) waitVoters(asked *testServer, servers ...*testServer) {
+func (w *testCluster) waitVoters(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
 	w.until("the voters", func() error {
 		ctx := w.t.Context() // the store bounds each request

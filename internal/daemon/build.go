@@ -148,7 +148,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	stores := volume.NewRegistry(store, files)
 	m.mirror = store
 	volumes := storage.NewVolumes(storage.Options{
-		Stores: stores, Meeting: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
+		Stores: stores, Barrier: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
 		ShuttingDown: func() bool { return ctx.Err() != nil }, Log: s.Log,
 	})
 	var containerDriver hypervisor.Hypervisor

@@ -40,7 +40,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fixture runs the API of server "a" against a real catalog. Each test simulates the agents and
 // controllers itself.
-type world struct {
+type fixture struct {
 	t     *testing.T
 	etcd  *catalogtest.Etcd
 	store *catalog.Store
@@ -82,7 +82,7 @@ func (l *fakeLocal) Parts() *ops.Parts {
 func (l *fakeLocal) Peers() Peers { return l.peers }
 
 // setPeers sets how the server reaches other servers.
-func (w *world) setPeers(peers Peers) {
+func (w *fixture) setPeers(peers Peers) {
 	w.local.peers, w.parts.Peers = peers, ForwardTo(peers, w.parts.ServerID)
 }
 
@@ -130,9 +130,9 @@ func (l *fakeLocal) Metrics() http.Handler {
 func (l *fakeLocal) Version() string { return "test" }
 func (l *fakeLocal) LogDir() string  { return l.logs }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := &world{t: t, local: &fakeLocal{}}
+	w := &fixture{t: t, local: &fakeLocal{}}
 	var cli *clientv3.Client
 	var err error
 	w.etcd, cli = catalogtest.StartEtcd(t)
@@ -164,7 +164,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) addServer(name string) {
+func (w *fixture) addServer(name string) {
 	w.t.Helper()
 	id := map[string]string{"a": "A", "b": "B", "c": "C"}[name]
 	s := &argonv1.Server{
@@ -175,7 +175,7 @@ func (w *world) addServer(name string) {
 	w.must(w.store.PutLease(w.t.Context(), 0, &argonv1.Lease{ServerId: id, Since: timestamppb.Now()}))
 }
 
-func (w *world) must(err error) {
+func (w *fixture) must(err error) {
 	w.t.Helper()
 	if err != nil {
 		w.t.Fatal(err)
@@ -183,7 +183,7 @@ func (w *world) must(err error) {
 }
 
 // serve starts a server for h and creates the clients.
-func (w *world) serve(h http.Handler) {
+func (w *fixture) serve(h http.Handler) {
 	s := httptest.NewUnstartedServer(h)
 	s.EnableHTTP2 = true
 	s.StartTLS()
@@ -206,7 +206,7 @@ func (w *world) serve(h http.Handler) {
 
 // agents starts a goroutine that simulates the agents and controllers on every catalog change. It
 // creates and removes replicas, and removes machines.
-func (w *world) agents() {
+func (w *fixture) agents() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
 	done.Go(func() {
@@ -222,7 +222,7 @@ func (w *world) agents() {
 	w.t.Cleanup(func() { cancel(); done.Wait() })
 }
 
-func (w *world) agentsPass(ctx context.Context, st *catalog.State) {
+func (w *fixture) agentsPass(ctx context.Context, st *catalog.State) {
 	for id, v := range st.Volumes.All() {
 		_, _ = w.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 			before := proto.CloneOf(v)
@@ -436,7 +436,7 @@ func call[Req, Res any](t *testing.T, f func(context.Context, *connect.Request[R
 }
 
 func TestUnconfigured(t *testing.T) {
-	w := &world{t: t, local: &fakeLocal{}}
+	w := &fixture{t: t, local: &fakeLocal{}}
 	w.serve(ForSocket(New(w.local, slog.New(slog.DiscardHandler)).Handler()))
 	res, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	if err != nil || res.GetState() != argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED {
@@ -458,7 +458,7 @@ func TestUnconfigured(t *testing.T) {
 }
 
 func TestVolumes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * ops.MiB})
 	if err != nil {
@@ -501,7 +501,7 @@ func TestVolumes(t *testing.T) {
 }
 
 func TestConnect(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
@@ -524,7 +524,7 @@ func TestConnect(t *testing.T) {
 }
 
 func TestPromote(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)

@@ -10,7 +10,7 @@ import (
 // A bus requires only a name. Resubmitting the spec with its defaults filled in is accepted and
 // changes nothing.
 func TestBusDefaults(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "default", Spec: busSpec(nil)})
 	w.must(err)
@@ -34,7 +34,7 @@ func busSpec(change func(*argonv1.AppSpec)) *argonv1.AppSpec {
 }
 
 func TestInvalidBus(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	for want, change := range map[string]func(*argonv1.AppSpec){
 		"bus b: a bus is built in":              func(s *argonv1.AppSpec) { s.Template.Container.ImageId = "app" },
@@ -55,7 +55,7 @@ func TestInvalidBus(t *testing.T) {
 }
 
 func TestCreateBus(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	res, err := call(t, w.apps.CreateBus, &argonv1.CreateBusRequest{})
 	w.must(err)

@@ -12,7 +12,7 @@ import (
 )
 
 func TestConfinedServerActsOnlyForItsInstances(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	for id, server := range map[string]string{"own": "B", "foreign": "A"} {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: id}, Kind: record.KindContainer, Assignment: &argonv1.Assignment{ServerId: server}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},

@@ -13,7 +13,7 @@ import (
 // A spec that cannot boot an app disk is rejected before the machine is created, and so is a source
 // from which no app disk can be built.
 func TestAppDisk(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for name, format := range map[string]image.Format{"app-disk": image.AppDisk, "debian": image.QCOW2, "app": image.App} {
 		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
 			Meta: &argonv1.Meta{Id: name, Name: name}, SourceFormat: string(format), SizeBytes: ops.MiB,

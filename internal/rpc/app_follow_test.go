@@ -41,10 +41,10 @@ func (p appPeer) Apps(string) (argonv1connect.AppServiceClient, error) {
 // Following an app's log continues when an instance moves to another server, includes instances
 // created later, and ends when the app is removed.
 func TestFollowInstanceLogs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	there := *w.parts
 	there.ServerID, there.Instances = "B", loggingInstances{at: "b"}
-	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
 	w.parts.Instances = loggingInstances{at: "a"}
 	w.setPeers(appPeer{apps: b.apps})

@@ -8,7 +8,7 @@ import (
 )
 
 func TestMessagingGroupNeedsConsent(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	spec := func(share string, allow ...string) *argonv1.AppSpec {
 		return &argonv1.AppSpec{Instances: 1, AllowMessaging: allow, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", MessagingGroup: share}}}

@@ -15,7 +15,7 @@ func specWithCommand(command string) *argonv1.AppSpec {
 }
 
 func TestRollbackSkipsFailedRevisions(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	for _, failures := range []int{2, appops.KeptRevisions + 2} {
 		name := fmt.Sprint("db", failures)
@@ -41,7 +41,7 @@ func TestRollbackSkipsFailedRevisions(t *testing.T) {
 }
 
 func TestPlacementChangeStartsUpdate(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	labels := map[string]string{"disk": "fast"}
 	w.changeServer("A", func(s *argonv1.Server) { s.Meta.Labels, s.Zone = labels, "east" })
@@ -59,7 +59,7 @@ func TestPlacementChangeStartsUpdate(t *testing.T) {
 }
 
 func TestInstanceOnLostServerIsNotCounted(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	g := &argonv1.App{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "web"}, Spec: specWithCommand("serve"), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}
 	w.addRunningMachine("web-1", func(m *argonv1.Machine) {
 		m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), Number: 1}

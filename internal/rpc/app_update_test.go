@@ -33,8 +33,8 @@ func dbSpec() *argonv1.AppSpec {
 
 // fixtureWithApp returns a fixture with the app "db", whose only instance "db" runs on server a
 // with the volume "data".
-func worldWithApp(t *testing.T) (w *world, volumeID string) {
-	w = newWorld(t)
+func fixtureWithApp(t *testing.T) (w *fixture, volumeID string) {
+	w = newFixture(t)
 	withKeys(w)
 	w.agents()
 	volume, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 8 * ops.MiB})
@@ -60,7 +60,7 @@ func worldWithApp(t *testing.T) (w *world, volumeID string) {
 // method only reads the record. The test lists the methods by reflection, so it also covers new
 // ones.
 func TestMachineMethodsRejectInstances(t *testing.T) {
-	w, _ := worldWithApp(t)
+	w, _ := fixtureWithApp(t)
 	server := httptest.NewUnstartedServer(ForSocket(New(w.local, w.parts.Log).Handler()))
 	server.EnableHTTP2 = true
 	server.StartTLS()
@@ -100,7 +100,7 @@ func TestMachineMethodsRejectInstances(t *testing.T) {
 }
 
 func TestStatusCountsInstancesSeparately(t *testing.T) {
-	w, _ := worldWithApp(t)
+	w, _ := fixtureWithApp(t)
 	s, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	w.must(err)
 	a := s.GetServers()[0]
@@ -111,7 +111,7 @@ func TestStatusCountsInstancesSeparately(t *testing.T) {
 }
 
 func TestSetAppRejects(t *testing.T) {
-	w, _ := worldWithApp(t)
+	w, _ := fixtureWithApp(t)
 	w.must(w.store.Secrets.Create(t.Context(), &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "key"}, Values: []*argonv1.SecretValue{{Version: 1}}}))
 	for want, change := range map[string]func(*argonv1.AppSpec){
 		"mount path \"/data:rw\" contains a colon": func(s *argonv1.AppSpec) { s.Volumes[0].Path = "/data:rw" },
@@ -138,7 +138,7 @@ func TestSetAppRejects(t *testing.T) {
 
 // ResizeVolume returns the result that the workload's agent reports for the new size.
 func TestOnlineResizeResult(t *testing.T) {
-	w, id := worldWithApp(t)
+	w, id := fixtureWithApp(t)
 	for i, failure := range []string{"resize2fs: Permission denied", ""} {
 		size := uint64(i+2) * 8 * ops.MiB
 		result := make(chan error, 1)

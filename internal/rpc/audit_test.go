@@ -14,7 +14,7 @@ import (
 // Mutations and console sessions are audited with their caller, but reads are not. The audit log is
 // paginated and separate from the events.
 func TestAudit(t *testing.T) {
-	w, ctx := newWorld(t), t.Context()
+	w, ctx := newFixture(t), t.Context()
 	alice := w.asClient("1", "alice")
 	w.must(w.store.Machines.Create(ctx, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
 	console := alice.machines.Console(ctx)

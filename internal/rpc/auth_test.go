@@ -25,7 +25,7 @@ import (
 )
 
 func TestAuthorize(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	admin, nobody := ops.Caller{Kind: ops.Admin}, ops.Caller{}
 	client := ops.Caller{Kind: ops.Client, ID: "alice"}
 	server := ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}
@@ -92,7 +92,7 @@ func TestIntroductionsNeedNoCatalog(t *testing.T) {
 
 // A call from a server that has just joined is authorized even if the cached catalog view is stale.
 func TestNewServerMayCall(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	late := *w.parts
 	late.View = catalog.NewView(w.store, w.parts.Log)
 	follow := func() (end func()) {
@@ -112,7 +112,7 @@ func TestNewServerMayCall(t *testing.T) {
 }
 
 // anonymousServer serves the API to callers without a certificate.
-func (w *world) anonymousServer() *httptest.Server {
+func (w *fixture) anonymousServer() *httptest.Server {
 	s := httptest.NewUnstartedServer(ForTLS(New(w.local, slog.New(slog.DiscardHandler)).Handler(), func(tls.ConnectionState) (ops.Caller, error) {
 		return ops.Caller{}, errors.New("no certificate was sent")
 	}))
@@ -148,7 +148,7 @@ func contentType(m protoreflect.MethodDescriptor) string {
 // Without a certificate, only procedures that carry their own credential can be called. Other calls
 // are rejected without waiting for the request body.
 func TestAnonymousCallers(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	s := w.anonymousServer()
 	all := procedures()
 	if all[argonv1connect.MachineServiceConsoleProcedure] == "" || len(all) < 40 {
@@ -178,7 +178,7 @@ func TestAnonymousCallers(t *testing.T) {
 
 // The size of an anonymous admission request is limited.
 func TestAdmissionIsBounded(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	s := w.anonymousServer()
 	cluster := argonv1connect.NewClusterServiceClient(s.Client(), s.URL)
 	server := &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}, Roles: record.AllRoles()}

@@ -28,7 +28,7 @@ func (h heldBackups) Backup(ctx context.Context, _ bool, send func([]byte) error
 // A confined server may run only one backup at a time, because each backup in progress keeps a copy
 // of the catalog on the voter's disk.
 func TestConfinedServerGetsOneBackupAtATime(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	held := heldBackups{w.parts.Members, make(chan struct{})}
 	w.parts.Members = held
 	b := w.as(serverB)

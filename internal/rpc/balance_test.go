@@ -13,7 +13,7 @@ func sized(mebibytes uint64, moves argonv1.RebalancePolicy) func(*argonv1.Machin
 	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*ops.MiB, moves }
 }
 
-func (w *world) showBalance(assumeRequested bool) *argonv1.ShowBalanceResponse {
+func (w *fixture) showBalance(assumeRequested bool) *argonv1.ShowBalanceResponse {
 	w.t.Helper()
 	res, err := call(w.t, w.cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: assumeRequested})
 	w.must(err)
@@ -23,7 +23,7 @@ func (w *world) showBalance(assumeRequested bool) *argonv1.ShowBalanceResponse {
 // A pinned machine is reported as skipped. It does not count as moved and does not displace a
 // machine that can move.
 func TestBalanceSkipsPinnedMachines(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.addRunningMachine("pinned-1", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
 	w.addRunningMachine("pinned-2", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))
 	shown := w.showBalance(false)

@@ -12,7 +12,7 @@ import (
 
 // A bridged network is available only on servers that have its bridge.
 func TestBridgedNetworks(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for id, bridges := range map[string][]string{"A": {"br0", "br1"}, "B": {"br1"}} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
 			record.SetCapability(s, record.CapNetworks, true)
@@ -67,7 +67,7 @@ func TestBridgedNetworks(t *testing.T) {
 
 // testManagedAddresses checks a bridged network whose addresses Argon assigns. Machines get
 // addresses from the range, but may request any address that is not known to be in use.
-func (w *world) testManagedAddresses() {
+func (w *fixture) testManagedAddresses() {
 	w.t.Helper()
 	servers := map[string]string{"A": "192.0.2.11", "B": "192.0.2.12"}
 	for id, at := range servers {
@@ -140,7 +140,7 @@ func (w *world) testManagedAddresses() {
 
 // Bridges are created for a NIC only on request, and each VLAN belongs to one network.
 func TestNICs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for id, nics := range map[string][]*argonv1.HostNic{"A": {{Name: "eth0", Own: true}}, "B": {{Name: "eth0", Problem: "cut off"}}} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
 			record.SetCapability(s, record.CapNetworks, true)

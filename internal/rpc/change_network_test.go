@@ -13,8 +13,8 @@ import (
 // TestSetNetwork checks that a change to a bridged network cannot exclude or conflict with
 // addresses in use.
 func TestSetNetwork(t *testing.T) {
-	w := newWorld(t)
-	w.office("web@shop", "desk@office")
+	w := newFixture(t)
+	w.createTestNetworks("web@shop", "desk@office")
 	for id, at := range map[string]string{"A": "192.0.2.11", "B": "192.0.2.12"} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
 			s.Address, s.Bridges, s.HostAddresses = at, []string{"br0", "br1"}, []string{at + "/24"}
@@ -80,8 +80,8 @@ func TestSetNetwork(t *testing.T) {
 
 // TestRenameNetwork checks that a rename frees the old name and keeps the machines attached.
 func TestRenameNetwork(t *testing.T) {
-	w := newWorld(t)
-	w.office("web@shop")
+	w := newFixture(t)
+	w.createTestNetworks("web@shop")
 	rename := func(from, to string) error {
 		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{Name: from, NewName: to})
 		return err

@@ -18,7 +18,7 @@ import (
 
 // withRunning returns a fixture in which machine web, with two disks, runs on server a. Its fake
 // agents create replicas and take snapshots. Each test decides what happens to checkpoints.
-func withRunning(t *testing.T) *world {
+func withRunning(t *testing.T) *fixture {
 	t.Helper()
 	w := withVolume(t, "root")
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
@@ -33,7 +33,7 @@ func withRunning(t *testing.T) *world {
 }
 
 // machine updates the record of machine web directly, bypassing the API.
-func (w *world) machine(change func(*argonv1.Machine)) {
+func (w *fixture) machine(change func(*argonv1.Machine)) {
 	w.t.Helper()
 	m, err := w.store.Machines.ByName(w.t.Context(), "web")
 	w.must(err)
@@ -45,7 +45,7 @@ func (w *world) machine(change func(*argonv1.Machine)) {
 }
 
 // checkpoint updates a checkpoint's record directly, bypassing the API.
-func (w *world) checkpoint(name string, change func(*argonv1.Checkpoint)) {
+func (w *fixture) checkpoint(name string, change func(*argonv1.Checkpoint)) {
 	w.t.Helper()
 	c, err := w.store.Checkpoints.ByName(w.t.Context(), name)
 	w.must(err)
@@ -58,7 +58,7 @@ func (w *world) checkpoint(name string, change func(*argonv1.Checkpoint)) {
 
 // completeCheckpoints completes every requested checkpoint, as the agent and the leader would,
 // until the test ends.
-func (w *world) completeCheckpoints() {
+func (w *fixture) completeCheckpoints() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
 	done.Go(func() {
@@ -67,7 +67,7 @@ func (w *world) completeCheckpoints() {
 			st := w.view.State()
 			for id, c := range st.Checkpoints.All() {
 				if c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && volumeops.ReplicasSettled(st, st.Volumes.Get(c.GetMemoryVolumeId())) {
-					w.save(ctx, st, id)
+					w.completeCheckpoint(ctx, st, id)
 				}
 			}
 			select {
@@ -81,7 +81,7 @@ func (w *world) completeCheckpoints() {
 
 // completeCheckpoint completes one checkpoint. After a conflict, the next pass of
 // completeCheckpoints retries.
-func (w *world) save(ctx context.Context, st *catalog.State, id string) {
+func (w *fixture) completeCheckpoint(ctx context.Context, st *catalog.State, id string) {
 	c := proto.CloneOf(st.Checkpoints.Get(id))
 	m := proto.CloneOf(st.Machines.Get(c.GetMachineId()))
 	c.State, c.ServerId, c.Epoch, c.Machine = argonv1.CheckpointState_CHECKPOINT_STATE_READY, m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), proto.CloneOf(m)
@@ -108,7 +108,7 @@ func (w *world) save(ctx context.Context, st *catalog.State, id string) {
 }
 
 // checkpointed returns a fixture in which machine web is stopped and has a checkpoint named "then".
-func checkpointed(t *testing.T) *world {
+func checkpointed(t *testing.T) *fixture {
 	t.Helper()
 	w := withRunning(t)
 	w.completeCheckpoints()
@@ -119,7 +119,7 @@ func checkpointed(t *testing.T) *world {
 }
 
 // stopWeb stops machine web and records it as stopped.
-func (w *world) stopWeb() {
+func (w *fixture) stopWeb() {
 	w.t.Helper()
 	_, err := call(w.t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
 	w.must(err)
@@ -129,7 +129,7 @@ func (w *world) stopWeb() {
 }
 
 // server updates a server's record.
-func (w *world) server(id string, change func(*argonv1.Server)) {
+func (w *fixture) server(id string, change func(*argonv1.Server)) {
 	w.t.Helper()
 	_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error {
 		change(s)
@@ -139,7 +139,7 @@ func (w *world) server(id string, change func(*argonv1.Server)) {
 }
 
 // allRecords returns the records that a rejected call must leave unchanged.
-func (w *world) allRecords() []proto.Message {
+func (w *fixture) allRecords() []proto.Message {
 	w.t.Helper()
 	w.must(w.view.Sync(w.t.Context()))
 	st := w.view.State()
@@ -160,23 +160,23 @@ func sameRecords(a, b []proto.Message) bool {
 	return slices.EqualFunc(a, b, func(x, y proto.Message) bool { return proto.Equal(x, y) })
 }
 
-func (w *world) resumeFrom(checkpoint, server string) error {
+func (w *fixture) resumeFrom(checkpoint, server string) error {
 	_, err := call(w.t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: checkpoint, Server: server})
 	return err
 }
 
-func (w *world) clone(name string) error {
+func (w *fixture) clone(name string) error {
 	_, err := call(w.t, w.machines.CloneMachine, &argonv1.CloneMachineRequest{Name: "web", Clone: name, Checkpoint: "then"})
 	return err
 }
 
 // A checkpoint with a missing part cannot be resumed or cloned, and the attempt changes nothing.
 func TestCheckpointWithMissingParts(t *testing.T) {
-	snapshot := func(change func(*argonv1.Volume, *argonv1.Snapshot)) func(w *world) {
-		return func(w *world) { w.updateVolume("data", func(v *argonv1.Volume) { change(v, v.GetSnapshots()[0]) }) }
+	snapshot := func(change func(*argonv1.Volume, *argonv1.Snapshot)) func(w *fixture) {
+		return func(w *fixture) { w.updateVolume("data", func(v *argonv1.Volume) { change(v, v.GetSnapshots()[0]) }) }
 	}
-	memory := func(change func(*argonv1.Volume)) func(w *world) {
-		return func(w *world) {
+	memory := func(change func(*argonv1.Volume)) func(w *fixture) {
+		return func(w *fixture) {
 			c, err := w.store.Checkpoints.ByName(w.t.Context(), "then")
 			w.must(err)
 			_, err = w.store.Volumes.Update(w.t.Context(), c.GetMemoryVolumeId(), func(v *argonv1.Volume) error {
@@ -186,10 +186,10 @@ func TestCheckpointWithMissingParts(t *testing.T) {
 			w.must(err)
 		}
 	}
-	for says, change := range map[string]func(w *world){
+	for says, change := range map[string]func(w *fixture){
 		"the snapshot of its disk data no longer exists": snapshot(func(v *argonv1.Volume, _ *argonv1.Snapshot) { v.Snapshots = nil }),
 		"snapshot of its disk data no longer exists":     snapshot(func(_ *argonv1.Volume, s *argonv1.Snapshot) { s.Removing = true }),
-		"its disk": func(w *world) {
+		"its disk": func(w *fixture) {
 			v, err := w.store.Volumes.ByName(w.t.Context(), "data")
 			w.must(err)
 			w.must(w.store.Volumes.Delete(w.t.Context(), v))
@@ -203,7 +203,7 @@ func TestCheckpointWithMissingParts(t *testing.T) {
 			v.Replicas = v.GetReplicas()[:1]
 			v.Replicas[0].ServerId = "Z"
 		}),
-		"its memory volume no longer exists": func(w *world) {
+		"its memory volume no longer exists": func(w *fixture) {
 			c, err := w.store.Checkpoints.ByName(w.t.Context(), "then")
 			w.must(err)
 			v, err := w.store.Volumes.Get(w.t.Context(), c.GetMemoryVolumeId())
@@ -230,27 +230,27 @@ func TestCheckpointWithMissingParts(t *testing.T) {
 
 // A machine cannot resume on an unsuitable server, whether from a checkpoint or from a suspend.
 func TestResumeOnUnsuitableServer(t *testing.T) {
-	full := func(w *world) {
+	full := func(w *fixture) {
 		w.server("B", func(s *argonv1.Server) { s.Capacity.MemoryBytes = 1 << 30 })
 	}
 	for name, c := range map[string]struct {
 		server      string
-		change      func(w *world)
+		change      func(w *fixture)
 		code        connect.Code
 		wantMessage string
 	}{
-		"unknown": {"z", func(*world) {}, connect.CodeNotFound, `server "z" does not exist`},
+		"unknown": {"z", func(*fixture) {}, connect.CodeNotFound, `server "z" does not exist`},
 		"full":    {"b", full, connect.CodeResourceExhausted, "on server b"},
-		"drained": {"b", func(w *world) {
+		"drained": {"b", func(w *fixture) {
 			w.server("B", func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} })
 		}, connect.CodeFailedPrecondition, "server b is drained"},
-		"witness": {"b", func(w *world) {
+		"witness": {"b", func(w *fixture) {
 			w.server("B", func(s *argonv1.Server) { s.Witness = true })
 		}, connect.CodeFailedPrecondition, "server b is a witness"},
-		"down": {"c", func(w *world) {
+		"down": {"c", func(w *fixture) {
 			w.must(w.store.Servers.Create(w.t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "C", Name: "c"}, Roles: record.AllRoles()}))
 		}, connect.CodeFailedPrecondition, "server c is down"},
-		"no server has capacity": {"", func(w *world) {
+		"no server has capacity": {"", func(w *fixture) {
 			full(w)
 			w.server("A", func(s *argonv1.Server) { s.Capacity.MemoryBytes = 1 << 30 })
 		}, connect.CodeResourceExhausted, "memory free"},
@@ -326,49 +326,49 @@ func TestCheckpointsAreRefused(t *testing.T) {
 
 // Of two conflicting concurrent calls, one succeeds and the other gets an error.
 func TestConcurrentCheckpointCalls(t *testing.T) {
-	take := func(w *world) error {
+	take := func(w *fixture) error {
 		_, err := call(w.t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web"})
 		return err
 	}
-	suspend := func(w *world) error {
+	suspend := func(w *fixture) error {
 		_, err := call(w.t, w.machines.SuspendMachine, &argonv1.SuspendMachineRequest{Name: "web"})
 		return err
 	}
 	for name, c := range map[string]struct {
-		before func(t *testing.T) *world
-		a, b   func(w *world) error
+		before func(t *testing.T) *fixture
+		a, b   func(w *fixture) error
 	}{
 		"checkpoint and suspend": {withRunning, take, suspend},
 		"checkpoint twice":       {withRunning, take, take},
 		"suspend twice":          {withRunning, suspend, suspend},
 		"resume twice": {
-			func(t *testing.T) *world {
+			func(t *testing.T) *fixture {
 				w := withRunning(t)
 				w.completeCheckpoints()
 				w.must(suspend(w))
 				return w
 			},
-			func(w *world) error { return w.resumeFrom("", "a") }, func(w *world) error { return w.resumeFrom("", "b") },
+			func(w *fixture) error { return w.resumeFrom("", "a") }, func(w *fixture) error { return w.resumeFrom("", "b") },
 		},
 		"resume from a checkpoint twice": {
 			checkpointed,
-			func(w *world) error { return w.resumeFrom("then", "a") }, func(w *world) error { return w.resumeFrom("then", "b") },
+			func(w *fixture) error { return w.resumeFrom("then", "a") }, func(w *fixture) error { return w.resumeFrom("then", "b") },
 		},
 		"resume from and remove a checkpoint": {
-			checkpointed, func(w *world) error { return w.resumeFrom("then", "") },
-			func(w *world) error {
+			checkpointed, func(w *fixture) error { return w.resumeFrom("then", "") },
+			func(w *fixture) error {
 				_, err := call(w.t, w.checkpoints.RemoveCheckpoint, &argonv1.RemoveCheckpointRequest{Name: "then"})
 				return err
 			},
 		},
 		"clone twice to the same name": {
-			checkpointed, func(w *world) error { return w.clone("twin") }, func(w *world) error { return w.clone("twin") },
+			checkpointed, func(w *fixture) error { return w.clone("twin") }, func(w *fixture) error { return w.clone("twin") },
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := c.before(t)
 			results := make(chan error, 2)
-			for _, call := range []func(w *world) error{c.a, c.b} {
+			for _, call := range []func(w *fixture) error{c.a, c.b} {
 				go func() { results <- call(w) }()
 			}
 			// The winner waits until the checkpoint is taken, so the loser returns first.

@@ -15,9 +15,9 @@ import (
 )
 
 // asClient returns clients whose calls are made with the given certificate.
-func (w *world) asClient(serial, name string) *world {
+func (w *fixture) asClient(serial, name string) *fixture {
 	w.t.Helper()
-	remote := &world{t: w.t, local: w.local}
+	remote := &fixture{t: w.t, local: w.local}
 	h := New(w.local, w.parts.Log).Handler()
 	remote.serve(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		c := ops.Caller{Kind: ops.Client, ID: name, Serial: serial, Expires: time.Now().Add(time.Hour)}
@@ -29,14 +29,14 @@ func (w *world) asClient(serial, name string) *world {
 // A revoked certificate is rejected and its open streams end, including idle console and event
 // streams.
 func TestRevokedClient(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for serial, name := range map[string]string{"1": "alice", "2": "alice", "3": "bob"} {
 		w.must(w.store.Clients.Create(t.Context(), &argonv1.ClientCertificate{
 			Serial: serial, Client: name, Expires: timestamppb.New(time.Now().Add(time.Hour)), IssuedBy: "server a",
 		}))
 	}
 	alice, bob := w.asClient("1", "alice"), w.asClient("3", "bob")
-	status := func(who *world) error {
+	status := func(who *fixture) error {
 		_, err := who.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
 		return err
 	}
@@ -87,7 +87,7 @@ func TestRevokedClient(t *testing.T) {
 // A client certificate from a version that did not record certificates in the catalog is listed
 // after its first use, and can be revoked.
 func TestUnrecordedClient(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	old := w.asClient("9", "dave")
 	status := func() error {
 		_, err := old.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
@@ -106,7 +106,7 @@ func TestUnrecordedClient(t *testing.T) {
 }
 
 func TestCertificateWarnings(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	now := time.Now()
 	for id, left := range map[string]time.Duration{"A": record.CertificateExpiryWarning - time.Hour, "B": record.CertificateExpiryWarning + time.Hour} {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {

@@ -14,7 +14,7 @@ import (
 )
 
 func TestCloudInit(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	boot := &argonv1.CloudInit{Revision: 77, User: "alice", PasswordHash: "$6$a$b", UserData: []byte("#!/bin/sh\n"), NetworkConfig: []byte("version: 2\n")}
@@ -67,7 +67,7 @@ func TestCloudInit(t *testing.T) {
 
 // A machine can have a boot disk from an image, followed by existing volumes.
 func TestSeveralDisks(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	w.agents()
@@ -82,7 +82,7 @@ func TestSeveralDisks(t *testing.T) {
 
 // A machine can be created with explicit MAC addresses, but not with another machine's.
 func TestMACAddresses(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	create := func(name string, macs ...string) ([]*argonv1.NetworkInterface, error) {

@@ -30,13 +30,13 @@ var (
 )
 
 // as returns clients whose calls come from c.
-func (w *world) as(c ops.Caller) *world {
-	other := &world{t: w.t}
+func (w *fixture) as(c ops.Caller) *fixture {
+	other := &fixture{t: w.t}
 	other.serve(asServer(New(w.local, w.parts.Log).Handler(), c))
 	return other
 }
 
-func (w *world) changeServer(id string, change func(*argonv1.Server)) {
+func (w *fixture) changeServer(id string, change func(*argonv1.Server)) {
 	w.t.Helper()
 	_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error { change(s); return nil })
 	w.must(err)
@@ -47,8 +47,8 @@ func neverVotes(s *argonv1.Server) { record.SetRole(s, record.RoleVote, false) }
 
 // confinedFixture returns a fixture with voter A and confined server B. Each server has a machine
 // with an image and a secret, and a volume. The objects are named "a" and "b" after their server.
-func confinedWorld(t *testing.T) *world {
-	w := newWorld(t)
+func confinedFixture(t *testing.T) *fixture {
+	w := newFixture(t)
 	withKeys(w)
 	for _, name := range []string{"a", "b"} {
 		id := strings.ToUpper(name)
@@ -69,7 +69,7 @@ func confinedWorld(t *testing.T) *world {
 // The test lists the RPCs that confined servers may call, so that allowing another one requires a
 // deliberate change here as well.
 func TestConfinedServerProcedures(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	api := New(w.local, w.parts.Log)
 	allowed := []string{"Admit", "RenewCertificate", "Status", "ListServers", "GetServer", "ListMachines", "GetMachine", "ListVolumes", "GetVolume"}
 	all := procedures()
@@ -91,7 +91,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 }
 
 func TestConfinedServerSeesOnlyItsObjects(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	for _, caller := range []ops.Caller{serverB, adminViaB} {
 		b := w.as(caller)
 		for name, want := range map[string]connect.Code{"b": 0, "a": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied} {
@@ -119,7 +119,7 @@ func TestConfinedServerSeesOnlyItsObjects(t *testing.T) {
 }
 
 func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "b", Value: []byte("next value")})
 	w.must(err)
 	b := w.as(serverB)
@@ -144,7 +144,7 @@ func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
 
 // partialViewServer adds server C and returns a fixture for its API. The server holds only its own
 // part of the catalog.
-func (w *world) partOf() *world {
+func (w *fixture) partialViewServer() *fixture {
 	w.addServer("c")
 	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "C", Serial: "1"}))
 	voter.EnableHTTP2 = true
@@ -170,15 +170,15 @@ func (w *world) partOf() *world {
 	w.must(view.Sync(w.t.Context()))
 	parts := *w.parts
 	parts.ServerID, parts.View = "C", view
-	c := &world{t: w.t, parts: &parts, local: &fakeLocal{parts: &parts}}
+	c := &fixture{t: w.t, parts: &parts, local: &fakeLocal{parts: &parts}}
 	c.setPeers(onePeer{url: at, transport: voter.Client().Transport})
 	return c
 }
 
 func TestConfinedServerFetchesOnlyItsImages(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "COPY", Name: "copy"}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}, {ServerId: "B"}}}))
-	for name, source := range map[string]*world{"voter": w, "partial view": w.partOf()} {
+	for name, source := range map[string]*fixture{"voter": w, "partial view": w.partialViewServer()} {
 		// The images have no files, so an authorized fetch fails with NotFound.
 		for id, want := range map[string]connect.Code{"IB": connect.CodeNotFound, "COPY": connect.CodeNotFound, "IA": connect.CodePermissionDenied} {
 			stream, err := source.as(serverB).images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: id}))
@@ -192,19 +192,19 @@ func TestConfinedServerFetchesOnlyItsImages(t *testing.T) {
 }
 
 func TestStreamsEndWithTheServersRights(t *testing.T) {
-	remove := func(w *world) { w.must(w.store.Servers.Delete(w.t.Context(), w.view.State().Servers.Get("B"))) }
+	remove := func(w *fixture) { w.must(w.store.Servers.Delete(w.t.Context(), w.view.State().Servers.Get("B"))) }
 	for _, tt := range []struct {
 		name   string
 		caller ops.Caller
-		revoke func(*world)
+		revoke func(*fixture)
 	}{
 		{"removed", serverB, remove},
 		{"forwarder removed", adminViaB, remove},
-		{"confined", serverB, func(w *world) { w.changeServer("B", neverVotes) }},
-		{"certificate replaced", serverB, func(w *world) { w.changeServer("B", func(s *argonv1.Server) { s.CertificateSerial = "2" }) }},
+		{"confined", serverB, func(w *fixture) { w.changeServer("B", neverVotes) }},
+		{"certificate replaced", serverB, func(w *fixture) { w.changeServer("B", func(s *argonv1.Server) { s.CertificateSerial = "2" }) }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}}))
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
@@ -226,7 +226,7 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 }
 
 func TestRemovedServerIsDisconnected(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	s := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "REMOVED", Serial: "1"}))
 	closed := make(chan struct{}, 1)
 	s.Config.ConnState = func(_ net.Conn, state http.ConnState) {
@@ -249,7 +249,7 @@ func TestRemovedServerIsDisconnected(t *testing.T) {
 // The caller identity in a forwarded call is only the confined server's claim, so it must not be
 // recorded in the catalog.
 func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	before := w.view.State().Revision
 	forged := w.as(ops.Caller{Kind: ops.Client, ID: "eve", Serial: "invented", By: &serverB})
 	_, err := call(t, forged.cluster.Admit, &argonv1.AdmitRequest{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}, Roles: record.AllRoles()}})

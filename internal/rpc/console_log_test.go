@@ -10,7 +10,7 @@ import (
 
 // A stopped machine's console log is read from the server that last ran it.
 func TestReadConsoleLog(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for id, m := range map[string]*argonv1.Machine{
 		"N": {Assignment: &argonv1.Assignment{LastServerId: "A"}}, "O": {Assignment: &argonv1.Assignment{LastServerId: "A"}}, "P": {}, "Q": {Assignment: &argonv1.Assignment{LastServerId: "gone"}}, "R": {Assignment: &argonv1.Assignment{LastServerId: "A", ServerId: "B"}},
 	} {

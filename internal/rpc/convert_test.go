@@ -18,7 +18,7 @@ func TestConvertMachineDefinition(t *testing.T) {
 		proxmox = argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX
 		incus   = argonv1.DefinitionFormat_DEFINITION_FORMAT_INCUS
 	)
-	w := newWorld(t)
+	w := newFixture(t)
 	// Opening the FIFO would block forever.
 	fifo := filepath.Join(t.TempDir(), "disk")
 	w.must(syscall.Mkfifo(fifo, 0o600))

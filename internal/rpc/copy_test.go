@@ -15,7 +15,7 @@ import (
 // A clone has its own disks, created from a snapshot of the source's disks. The snapshot is removed
 // unless the clone is linked.
 func TestCopyMachine(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: ops.MiB})
 	w.must(err)
@@ -68,7 +68,7 @@ func TestCopyMachine(t *testing.T) {
 
 // A disk that is being detached is not cloned.
 func TestCopyWithoutDetached(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	for _, name := range []string{"root", "data"} {
 		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})

@@ -12,7 +12,7 @@ import (
 )
 
 func TestCreateDisksIsAtomic(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: ops.MiB})
 	w.must(err)

@@ -26,7 +26,7 @@ func TestFirstNetwork(t *testing.T) {
 		{name: "invalid subnet", can: true, subnets: []string{"10.20.0.1"}, fails: "invalid subnet"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.agents()
 			w.local.first = &argonv1.Server{Roles: record.AllRoles()}
 			record.SetCapability(w.local.first, record.CapNetworks, test.can)

@@ -16,7 +16,7 @@ import (
 )
 
 // diagnose collects the files that a server returns.
-func (w *world) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte, problems []string, err error) {
+func (w *fixture) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte, problems []string, err error) {
 	w.t.Helper()
 	stream, err := w.servers.Diagnose(w.t.Context(), connect.NewRequest(req))
 	w.must(err)
@@ -34,7 +34,7 @@ func (w *world) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte,
 
 // plantSecrets puts secrets everywhere they can occur: in a machine's cloud-init data, an image's
 // source, an event and the log.
-func (w *world) plantSecrets() {
+func (w *fixture) plantSecrets() {
 	w.t.Helper()
 	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{
 		User: "alice", SshKeys: []string{"ssh-ed25519 S3CRET"}, PasswordHash: "$6$S3CRET", UserData: []byte("S3CRET"), NetworkConfig: []byte("S3CRET"),
@@ -52,7 +52,7 @@ func (w *world) plantSecrets() {
 }
 
 func TestDiagnose(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.plantSecrets()
 	files, problems, err := w.diagnose(&argonv1.DiagnoseRequest{Records: true})
 	if err != nil || len(problems) > 0 {
@@ -86,10 +86,10 @@ func TestDiagnose(t *testing.T) {
 
 // The call is forwarded to another server, and fails if that server is unreachable.
 func TestDiagnoseOtherServer(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	there := *w.parts
 	there.ServerID = "B"
-	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	b.local.writeLog(t, "of b")
 	w.setPeers(onePeer{servers: b.servers})

@@ -74,9 +74,9 @@ func (f *fakeGuests) Thaw(context.Context, string) error {
 }
 
 // withMachine returns a fixture with a machine that runs on the local server.
-func withMachine(t *testing.T) (*world, *fakeGuests) {
+func withMachine(t *testing.T) (*fixture, *fakeGuests) {
 	t.Helper()
-	w := newWorld(t)
+	w := newFixture(t)
 	guests := w.parts.Guests.(*fakeGuests)
 	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},

@@ -13,7 +13,7 @@ import (
 // A network is encrypted by default if all servers have kernel WireGuard, and on request if all
 // servers support encryption.
 func TestEncryptedNetworks(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	encrypt := func(id string, e *argonv1.Encryption) {
 		_, err := w.store.Servers.Update(t.Context(), id, func(s *argonv1.Server) error {
 			s.Encryption = e

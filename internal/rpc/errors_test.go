@@ -48,7 +48,7 @@ func TestErrorsHaveReasons(t *testing.T) {
 
 // Callers receive the reason code and the affected resource of any error that a handler returns.
 func TestErrorDetailsReachCallers(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "R", Name: "web"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))

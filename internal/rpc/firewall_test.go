@@ -32,8 +32,8 @@ type peerList = []*argonv1.FirewallPeer
 
 // newFirewallFixture returns a fixture with four machines: "web" and "db" in the overlay network
 // "shop", "desk" in the bridged network "office", and "alone" in no network.
-func newFirewall(t *testing.T) *world {
-	w := newWorld(t)
+func newFirewallFixture(t *testing.T) *fixture {
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error {
@@ -52,13 +52,13 @@ func newFirewall(t *testing.T) *world {
 	return w
 }
 
-func (w *world) createRule(name string, s *argonv1.FirewallRuleSpec) (*argonv1.FirewallRuleView, error) {
+func (w *fixture) createRule(name string, s *argonv1.FirewallRuleSpec) (*argonv1.FirewallRuleView, error) {
 	res, err := call(w.t, w.firewall.CreateFirewallRule, &argonv1.CreateFirewallRuleRequest{Name: name, Spec: s})
 	return res.GetRule(), err
 }
 
 // order lists the rules in evaluation order.
-func (w *world) order(network string) string {
+func (w *fixture) order(network string) string {
 	w.t.Helper()
 	res, err := call(w.t, w.firewall.ListFirewallRules, &argonv1.ListFirewallRulesRequest{Network: network})
 	w.must(err)
@@ -70,7 +70,7 @@ func (w *world) order(network string) string {
 }
 
 func TestFirewallRules(t *testing.T) {
-	w := newFirewall(t)
+	w := newFirewallFixture(t)
 	_, err := w.createRule("last", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies, To: peerList{machinePeer("db")}})
 	w.must(err)
 	app, err := w.createRule("app", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, To: peerList{machinePeer("db")}, From: peerList{labelPeer("role=app"), subnetPeer("192.0.2.7")}})
@@ -127,7 +127,7 @@ func TestFirewallRules(t *testing.T) {
 	w.must(err)
 }
 
-func (w *world) deleteMachine(name string) {
+func (w *fixture) deleteMachine(name string) {
 	w.t.Helper()
 	m, err := w.store.Machines.ByName(w.t.Context(), name)
 	w.must(err)
@@ -135,7 +135,7 @@ func (w *world) deleteMachine(name string) {
 }
 
 func TestInvalidFirewallRules(t *testing.T) {
-	w := newFirewall(t)
+	w := newFirewallFixture(t)
 	_, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies, Priority: 7})
 	w.must(err)
 	for what, tt := range map[string]struct {
@@ -171,7 +171,7 @@ func TestInvalidFirewallRules(t *testing.T) {
 
 // A rule is reported as inactive if no traffic can come from the addresses that it names.
 func TestRulesWithUnreachableSources(t *testing.T) {
-	w := newFirewall(t)
+	w := newFirewallFixture(t)
 	for name, spec := range map[string]*argonv1.NetworkSpec{
 		"lab": overlay("10.8.0.0/24"), "cellar": {Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.9.0.0/24"}, Isolated: true}}},
 	} {

@@ -11,7 +11,7 @@ import (
 // createTestNetworks creates the overlay networks "shop" and "cellar" (isolated), and the bridged
 // network "office", whose bridge only server A has. It also creates the given machines, each
 // written as NAME@NETWORK.
-func (w *world) office(machines ...string) {
+func (w *fixture) createTestNetworks(machines ...string) {
 	w.t.Helper()
 	for _, id := range []string{"A", "B"} {
 		_, err := w.store.Servers.Update(w.t.Context(), id, func(s *argonv1.Server) error {
@@ -40,7 +40,7 @@ func (w *world) office(machines ...string) {
 }
 
 // createFloatingIP creates a floating IP and returns any error.
-func (w *world) createFloatingIP(name, network, ip, machine string, ports ...uint32) error {
+func (w *fixture) createFloatingIP(name, network, ip, machine string, ports ...uint32) error {
 	to := &argonv1.FloatingIPTarget{MachineId: machine}
 	for _, p := range ports {
 		to.Ports = append(to.Ports, &argonv1.FloatingIPPort{Port: p})
@@ -51,9 +51,9 @@ func (w *world) createFloatingIP(name, network, ip, machine string, ports ...uin
 
 // A floating IP targets one machine and conflicts with every other use of its address.
 func TestFloatingIPs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
-	w.office("web@shop", "db@shop", "wine@cellar", "desk@office", "old@")
+	w.createTestNetworks("web@shop", "db@shop", "wine@cellar", "desk@office", "old@")
 	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "web", 443))
 	w.must(w.createFloatingIP("mail", "office", "192.0.2.51", "web", 25))
 	for what, tc := range map[string]struct {
@@ -121,28 +121,28 @@ func TestFloatingIPs(t *testing.T) {
 	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "db"))
 }
 
-func (w *world) removeNetwork(network string) error {
+func (w *fixture) removeNetwork(network string) error {
 	_, err := call(w.t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: network})
 	return err
 }
 
-func (w *world) removeMachine(name string) error {
+func (w *fixture) removeMachine(name string) error {
 	_, err := call(w.t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: name, Force: true})
 	return err
 }
 
-func (w *world) moveToNetwork(machine, network string) error {
+func (w *fixture) moveToNetwork(machine, network string) error {
 	_, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: machine, Spec: machineInNetworks(machine, network).GetSpec()})
 	return err
 }
 
-func (w *world) createOverlay(subnet string) error {
+func (w *fixture) createOverlay(subnet string) error {
 	_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "other", Spec: overlay(subnet)})
 	return err
 }
 
 // markRunning records an existing machine as running on a server.
-func (w *world) markRunning(name, serverID string) {
+func (w *fixture) markRunning(name, serverID string) {
 	w.t.Helper()
 	m, ok := ops.ByName(&w.view.State().Machines, name)
 	if !ok {

@@ -11,7 +11,7 @@ import (
 )
 
 func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
-	w := confinedWorld(t)
+	w := confinedFixture(t)
 	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), serverB))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()

@@ -35,7 +35,7 @@ func asServer(h http.Handler, c ops.Caller) http.Handler {
 // A server with a partial catalog responds like one with the full catalog, and forwarding does not
 // change its callers' permissions.
 func TestCallsThroughAVoter(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	a, err := w.store.Servers.ByName(t.Context(), "a")
 	w.must(err)
@@ -69,7 +69,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	w.must(view.Sync(t.Context()))
 	there := *w.parts
 	there.ServerID, there.View = "B", view
-	part := &world{t: t, parts: &there, local: &fakeLocal{parts: &there}}
+	part := &fixture{t: t, parts: &there, local: &fakeLocal{parts: &there}}
 	part.setPeers(onePeer{url: at, transport: voter.Client().Transport})
 	handler := New(part.local, w.parts.Log).Handler()
 	part.serve(ForSocket(handler))

@@ -15,7 +15,7 @@ import (
 )
 
 func TestCreateMachineFromURL(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	var downloads atomic.Int32
 	origin := httptest.NewTLSServer(http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) {
 		downloads.Add(1)

@@ -12,7 +12,7 @@ import (
 
 // A full catalog rejects calls that would grow it, with advice, and accepts calls that free space.
 func TestFullCatalog(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	w.agents()

@@ -10,9 +10,9 @@ import (
 // An address on any of a server's interfaces cannot be used by a network, a machine or a floating
 // IP.
 func TestHostAddresses(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
-	w.office("web@shop")
+	w.createTestNetworks("web@shop")
 	_, err := w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error {
 		s.Bridges, s.HostAddresses = []string{"br0", "br1"}, []string{"10.91.0.1/24", "192.0.2.1/24"}
 		return nil

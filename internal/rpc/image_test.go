@@ -19,7 +19,7 @@ import (
 // If the catalog write that records an image times out, the write may still have succeeded, so the
 // image's data is kept. The data is deleted only if the record is known not to exist.
 func TestImageThatMayBeRecorded(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	store, err := catalog.Open(t.Context(), w.etcd.Client("slow"))
 	w.must(err)
 	slow := *w.parts
@@ -61,7 +61,7 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 // Removing an image with hundreds of clones marks all of them for flattening in a single
 // transaction.
 func TestRemoveImageWithManyClones(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))
 	w.must(err)
 	st, err := w.parts.CurrentState(t.Context())

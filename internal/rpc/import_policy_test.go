@@ -12,7 +12,7 @@ import (
 
 func TestImageSourceHidesCredentials(t *testing.T) {
 	const source, want = "https://user:secret@example.org/a.img", "https://xxxxx@example.org/a.img"
-	w := newWorld(t)
+	w := newFixture(t)
 	upload := func(header *argonv1.ImportImageRequest_Header) (image *argonv1.Image, err error) {
 		stream := w.images.ImportImage(t.Context())
 		defer stream.CloseResponse()

@@ -19,7 +19,7 @@ import (
 )
 
 // fetch makes a GET request without a client certificate.
-func (w *world) fetch(client *http.Client, url string) (int, []byte) {
+func (w *fixture) fetch(client *http.Client, url string) (int, []byte) {
 	w.t.Helper()
 	req, err := http.NewRequestWithContext(w.t.Context(), http.MethodGet, url, nil)
 	w.must(err)
@@ -33,7 +33,7 @@ func (w *world) fetch(client *http.Client, url string) (int, []byte) {
 
 // A new server gets the install script and the binary only with a valid token.
 func TestInstallByToken(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	s := w.anonymousServer()
 	token, err := call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{Servers: 2})
 	w.must(err)

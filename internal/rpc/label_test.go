@@ -10,7 +10,7 @@ import (
 
 // A server's labels can be changed even while it is down.
 func TestServerLabels(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.must(w.store.Servers.Create(t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles()}))
 	for _, c := range []struct {
 		set    map[string]string

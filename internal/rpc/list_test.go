@@ -42,7 +42,7 @@ func TestEveryListIsPaginated(t *testing.T) {
 }
 
 // populate adds several records of each kind to the catalog.
-func populate(w *world) {
+func populate(w *fixture) {
 	txn := w.parts.Store.Txn()
 	for i, name := range []string{"b", "a", "a-1", "ab", "c"} {
 		at, labels := "A", map[string]string{"n": fmt.Sprint(i % 2)}
@@ -101,7 +101,7 @@ func listNames[Req, Res, T any, Q interface {
 }
 
 func TestListsByPages(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	populate(w)
 	const size = 2
 	machines := func(req *argonv1.ListMachinesRequest) string {
@@ -153,7 +153,7 @@ func TestListsByPages(t *testing.T) {
 
 // The next page continues after the last item of the previous page, even if that item was deleted.
 func TestPagesSurviveChanges(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	populate(w)
 	req := &argonv1.ListMachinesRequest{PageSize: 2}
 	one, err := call(t, w.machines.ListMachines, req)
@@ -178,7 +178,7 @@ func collectNames(views []*argonv1.MachineView) (names []string) {
 }
 
 func TestEventsByPages(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for i := range 5 {
 		w.must(w.parts.Store.Events.Append(t.Context(), &argonv1.Event{Kind: "volume", Reason: fmt.Sprint(i), Time: timestamppb.Now()}))
 	}

@@ -13,7 +13,7 @@ import (
 
 // Operations that a local volume does not support fail immediately instead of blocking.
 func TestLocalVolumes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	create := func(m *argonv1.CreateVolumeRequest) (*argonv1.CreateVolumeResponse, error) {
 		m.Store, m.SizeBytes = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 10*ops.MiB

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
-func (w *world) log(req *argonv1.ReadLogRequest) ([]string, error) {
+func (w *fixture) log(req *argonv1.ReadLogRequest) ([]string, error) {
 	w.t.Helper()
 	stream, err := w.servers.ReadLog(w.t.Context(), connect.NewRequest(req))
 	w.must(err)
@@ -38,10 +38,10 @@ func (l *fakeLocal) writeLog(t *testing.T, lines ...string) {
 
 // ReadLog returns the receiving server's log, or forwards the request to the named server.
 func TestReadLog(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	there := *w.parts
 	there.ServerID = "B"
-	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
 	w.local.writeLog(t, "a0", "a1", "a2")

@@ -31,7 +31,7 @@ func disk(size int) []byte {
 }
 
 // importImage uploads an image in chunks and returns the imported image.
-func (w *world) importImage(header *argonv1.ImportImageRequest_Header, data []byte) (*argonv1.Image, error) {
+func (w *fixture) importImage(header *argonv1.ImportImageRequest_Header, data []byte) (*argonv1.Image, error) {
 	w.t.Helper()
 	stream := w.images.ImportImage(w.t.Context())
 	_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
@@ -66,7 +66,7 @@ func chunks(data []byte, n int) func(func([]byte) bool) {
 }
 
 func TestImages(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	image, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian", Source: "debian.raw"}, disk(2*ops.MiB))
 	w.must(err)
 	if image.GetSizeBytes() != 2*ops.MiB || image.GetSourceFormat() != "raw" || len(image.GetSha256()) != 64 ||
@@ -104,7 +104,7 @@ func TestImages(t *testing.T) {
 }
 
 func TestImageInUse(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian"})
@@ -139,7 +139,7 @@ func TestImageInUse(t *testing.T) {
 }
 
 func TestMachines(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB+512))
 	w.must(err)
 	create := func(change func(*argonv1.CreateMachineRequest)) (*argonv1.CreateMachineResponse, error) {
@@ -210,7 +210,7 @@ func TestMachines(t *testing.T) {
 func second[T any](_ T, err error) error { return err }
 
 func TestKeepVolumes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
@@ -225,7 +225,7 @@ func TestKeepVolumes(t *testing.T) {
 // TestConcurrentClaims checks that exactly one of several concurrent requests gets a volume, port
 // or name.
 func TestConcurrentClaims(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
 	w.must(err)
@@ -266,14 +266,14 @@ func TestConcurrentClaims(t *testing.T) {
 }
 
 // console creates machine M on a server and opens its console.
-func (w *world) console(serverID string) *connect.BidiStreamForClient[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
+func (w *fixture) console(serverID string) *connect.BidiStreamForClient[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
 	w.t.Helper()
 	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: serverID}}))
 	return w.machines.Console(w.t.Context())
 }
 
 func TestConsole(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	echo(t, w.console("A"))
 }
 
@@ -325,10 +325,10 @@ func (p onePeer) Machines(serverID string) (argonv1connect.MachineServiceClient,
 }
 
 func TestConsoleOfAnotherServer(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	there := *w.parts
 	there.ServerID = "B"
-	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	w.setPeers(onePeer{machines: b.machines})
 	echo(t, w.console("B"))
@@ -346,7 +346,7 @@ func TestConsoleUnavailable(t *testing.T) {
 		"server down":     {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "Z"}}, connect.CodeUnavailable, "down"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.must(w.store.Machines.Create(t.Context(), c.machine))
 			stream := w.machines.Console(t.Context())
 			_ = stream.Send(&argonv1.ConsoleRequest{Name: "web"})
@@ -357,7 +357,7 @@ func TestConsoleUnavailable(t *testing.T) {
 }
 
 func TestEvents(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.parts.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "machine", "M", "web", "machine-started", "started")
 	w.parts.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "server", "A", "a", "server-returned", "back")
 	list, err := call(t, w.events.ListEvents, &argonv1.ListEventsRequest{Kind: "machine"})
@@ -377,7 +377,7 @@ func TestEvents(t *testing.T) {
 
 // TestNoQuorum checks how the API responds while the only voter is stopped.
 func TestNoQuorum(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.etcd.Stop()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
 	wantError(t, err, connect.CodeUnavailable, "no quorum")
@@ -391,7 +391,7 @@ func TestNoQuorum(t *testing.T) {
 }
 
 func TestServers(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	list, err := call(t, w.servers.ListServers, &argonv1.ListServersRequest{})
 	if err != nil || len(list.GetServers()) != 2 || !list.GetServers()[0].GetAlive() {
 		t.Errorf("got %v, %v", list, err)
@@ -413,7 +413,7 @@ func TestServers(t *testing.T) {
 // Two operators concurrently remove one server each, both assuming that the other server stays.
 // Only one removal may commit.
 func TestServersAreRemovedOneByOne(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.addServer("c")
 	w.must(w.view.Sync(t.Context()))
 	for _, pair := range [][2]string{{"a", "b"}, {"b", "a"}, {"b", "c"}, {"c", "a"}} {
@@ -433,7 +433,7 @@ func TestServersAreRemovedOneByOne(t *testing.T) {
 }
 
 func TestSetCluster(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	day, half := durationpb.New(24*time.Hour), durationpb.New(30*time.Second)
 	set := func(s *argonv1.Settings, paths ...string) *argonv1.SetClusterRequest {
 		return &argonv1.SetClusterRequest{Settings: s, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}}
@@ -472,7 +472,7 @@ func TestSetCluster(t *testing.T) {
 }
 
 func TestTokensAndClients(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{Ttl: durationpb.New(31 * 24 * time.Hour)})
 	wantError(t, err, connect.CodeInvalidArgument, "(limit ")
 	token, err := call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{})

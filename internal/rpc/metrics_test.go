@@ -15,7 +15,7 @@ import (
 // Metrics are available to API callers and metrics-only clients. Profiles are available only to the
 // local administrator.
 func TestMetricsAndProfileAccess(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.must(w.store.Clients.Create(t.Context(), &argonv1.ClientCertificate{Serial: "7", Client: "old", MetricsOnly: true, Revoked: timestamppb.Now()}))
 	w.must(w.view.Sync(t.Context()))
 	h := New(w.local, w.parts.Log).Handler()

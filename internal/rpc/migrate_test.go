@@ -14,7 +14,7 @@ import (
 )
 
 // addRunningMachine records a machine that runs on server a, after applying the given changes.
-func (w *world) addRunningMachine(name string, change ...func(*argonv1.Machine)) *argonv1.Machine {
+func (w *fixture) addRunningMachine(name string, change ...func(*argonv1.Machine)) *argonv1.Machine {
 	w.t.Helper()
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: 4 << 30},
@@ -29,7 +29,7 @@ func (w *world) addRunningMachine(name string, change ...func(*argonv1.Machine))
 }
 
 func TestMigrate(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.addRunningMachine("web")
 	res, err := call(t, w.machines.MigrateMachine, &argonv1.MigrateMachineRequest{Name: "web", Timeout: durationpb.New(7 * time.Second)})
 	w.must(err)
@@ -46,7 +46,7 @@ func TestMigrate(t *testing.T) {
 // A migration with an unsuitable machine or target is rejected with the reason, and the machine
 // stays unchanged.
 func TestMigrationIsRefused(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.must(w.store.Servers.Create(t.Context(), &argonv1.Server{
 		Meta: &argonv1.Meta{Id: "D", Name: "down"}, Roles: record.AllRoles(), Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 1 << 40},
 	}))
@@ -102,7 +102,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	}
 }
 
-func (w *world) updateServer(serverID string, change func(*argonv1.Server)) {
+func (w *fixture) updateServer(serverID string, change func(*argonv1.Server)) {
 	w.t.Helper()
 	_, err := w.store.Servers.Update(w.t.Context(), serverID, func(s *argonv1.Server) error {
 		change(s)
@@ -113,7 +113,7 @@ func (w *world) updateServer(serverID string, change func(*argonv1.Server)) {
 
 // A machine cannot be migrated while a checkpoint of it is being taken.
 func TestMigrationWaitsForCheckpoint(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	m := w.addRunningMachine("web")
 	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "c"}, MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_TAKING,
@@ -124,7 +124,7 @@ func TestMigrationWaitsForCheckpoint(t *testing.T) {
 
 // Of several concurrent migration requests, one succeeds and the others get an error.
 func TestConcurrentMigrationsOfOneMachine(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.addServer("c")
 	w.addRunningMachine("web")
 	failed := w.migrateAll([]*argonv1.MigrateMachineRequest{
@@ -149,7 +149,7 @@ func TestConcurrentMigrationsOfOneMachine(t *testing.T) {
 // Of two machines that are migrated concurrently to a server with capacity for only one, exactly
 // one is accepted.
 func TestConcurrentMigrationsToOneServer(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.addRunningMachine("web")
 	w.addRunningMachine("mail")
 	failed := w.migrateAll([]*argonv1.MigrateMachineRequest{{Name: "web", ToServer: "b"}, {Name: "mail", ToServer: "b"}})
@@ -160,7 +160,7 @@ func TestConcurrentMigrationsToOneServer(t *testing.T) {
 }
 
 // migrateAll sends the requests concurrently and returns the errors of those that failed.
-func (w *world) migrateAll(requests []*argonv1.MigrateMachineRequest) (failed []error) {
+func (w *fixture) migrateAll(requests []*argonv1.MigrateMachineRequest) (failed []error) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for _, o := range requests {

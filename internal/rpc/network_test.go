@@ -36,7 +36,7 @@ func machineInNetworks(name string, networks ...string) *argonv1.CreateMachineRe
 }
 
 func TestNetworks(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
 	create := func(name string, spec *argonv1.NetworkSpec) (*argonv1.Network, error) {
@@ -164,7 +164,7 @@ func reasonOf(err error) argonv1.ErrorReason {
 
 // checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. Addresses in
 // the networks that it leaves are released, and it keeps its address in a network where it stays.
-func (w *world) checkNetworkChanges(was *argonv1.Machine, stays string) {
+func (w *fixture) checkNetworkChanges(was *argonv1.Machine, stays string) {
 	w.t.Helper()
 	set := func(networks ...string) (*argonv1.Machine, error) {
 		res, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "first", Spec: machineInNetworks("first", networks...).GetSpec()})

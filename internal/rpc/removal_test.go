@@ -55,7 +55,7 @@ func TestRemoveMachineNeedsConsent(t *testing.T) {
 }
 
 func TestRemoveAppIsGuarded(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	var has bool
 	var unknown error
@@ -81,7 +81,7 @@ func TestRemoveAppIsGuarded(t *testing.T) {
 }
 
 func TestDeletionProtection(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	wantProtected := func(kind string, err error) {
 		t.Helper()

@@ -11,7 +11,7 @@ import (
 )
 
 // wantReplicas checks the replica count that is recorded for some volumes.
-func (w *world) wantReplicas(want uint32, names ...string) {
+func (w *fixture) wantReplicas(want uint32, names ...string) {
 	w.t.Helper()
 	for _, name := range names {
 		v, err := w.store.Volumes.ByName(w.t.Context(), name)
@@ -97,7 +97,7 @@ func TestSetAppReplicas(t *testing.T) {
 }
 
 func TestSetImageReplicas(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
 		Meta: &argonv1.Meta{Id: "I", Name: "debian"}, Copies: []*argonv1.ImageCopy{{ServerId: "A", Ready: true}, {ServerId: "B", Ready: true}},
 	}))

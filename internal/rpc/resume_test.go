@@ -37,7 +37,7 @@ func firstOf[Req, Res any](t *testing.T, n int, open func(context.Context, *conn
 // The stream can be resumed from every position, including the middle of a transaction of several
 // events.
 func TestWatchEventsResumes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	write := func(reasons ...string) {
 		var events []*argonv1.Event
 		for _, r := range reasons {
@@ -70,7 +70,7 @@ func TestWatchEventsResumes(t *testing.T) {
 // A log stream resumes at exactly the right line, even if lines are identical, have no timestamp,
 // or were rotated in between.
 func TestReadLogResumes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.local.logs = t.TempDir()
 	files := &logfile.Files{Dir: w.local.logs, Max: int64(len("old\nsame\nsame\n"))}
 	defer files.Close()
@@ -97,7 +97,7 @@ func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send fu
 }
 
 func TestReadAppLogResumesEachInstance(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.parts.Instances = sinceEcho{}
 	w.must(w.store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
 	for number := uint32(1); number <= 2; number++ {

@@ -44,7 +44,7 @@ func TestChangesHaveRevisions(t *testing.T) {
 // TestRevisions checks that a change is rejected if and only if another user changed the record
 // first.
 func TestRevisions(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	made := func() int64 {
 		spec := &argonv1.MachineSpec{}
 		machineops.CompleteSpec(spec)

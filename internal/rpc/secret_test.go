@@ -21,7 +21,7 @@ import (
 
 // withKeys gives the test server a secret encryption key and creates everything that apps need to
 // run, including an image.
-func withKeys(w *world) {
+func withKeys(w *fixture) {
 	w.t.Helper()
 	w.parts.Secrets = &secret.Keys{Dir: w.t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}
 	id, err := w.parts.Secrets.Generate()
@@ -48,7 +48,7 @@ func specWithSecrets(uses ...*argonv1.SecretRef) *argonv1.AppSpec {
 // A secret is stored encrypted and never appears in a response. A new value creates a new revision
 // of each app that uses the secret, and the secret cannot be removed while an app uses it.
 func TestSecret(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	set := func(value string) (*argonv1.SetSecretResponse, error) {
 		return call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "db", Value: []byte(value)})
@@ -121,7 +121,7 @@ func TestSecret(t *testing.T) {
 
 // Invalid secret references are rejected.
 func TestInvalidSecretRefs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte("x")})
 	w.must(err)
@@ -148,7 +148,7 @@ func TestInvalidSecretRefs(t *testing.T) {
 
 // Only servers may fetch an encryption key, and the key ID cannot name another file.
 func TestSecretKeyIsForServers(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	withKeys(w)
 	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)

@@ -10,10 +10,10 @@ import (
 )
 
 func TestSetServer(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	there := *w.parts
 	there.ServerID = "B"
-	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
 	lost := &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles(), Address: "192.0.2.9", CertificateSerial: "1"}

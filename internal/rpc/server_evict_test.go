@@ -11,7 +11,7 @@ import (
 
 // A compromised server may keep renewing its lease, but it must still be possible to remove it.
 func TestForcedRemovalOfLiveConfinedServer(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
 		record.SetRole(s, record.RoleVote, false)
 		s.VoterRole, s.MemberId = argonv1.VoterRole_VOTER_ROLE_CLIENT, 0

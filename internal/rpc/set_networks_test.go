@@ -12,7 +12,7 @@ import (
 // A running machine gets a new NIC for each network that it joins and for each changed address.
 // Unchanged interfaces keep their NIC, and the first interface cannot be changed.
 func TestSetNetworksOfRunningMachine(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)

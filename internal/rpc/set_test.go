@@ -15,7 +15,7 @@ import (
 )
 
 func TestSetMachineFields(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	for _, name := range []string{"root", "data"} {
 		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
@@ -94,7 +94,7 @@ func TestSetMachineFields(t *testing.T) {
 // Disks and NICs of a running machine are hot-plugged and unplugged. A device remains the machine's
 // until the guest has released it.
 func TestSetDevicesOfARunningMachine(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	for _, name := range []string{"root", "data", "more"} {
 		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
@@ -164,7 +164,7 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 // Removing a machine removes the disks that were created with it and keeps the others. Creating a
 // machine with the same name as a kept volume fails with advice on how to reuse the volume.
 func TestRemoveMachineKeepsSeparateVolumes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
 	w.must(err)
@@ -199,7 +199,7 @@ func TestRemoveMachineKeepsSeparateVolumes(t *testing.T) {
 }
 
 func TestRestart(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
 	w.must(err)

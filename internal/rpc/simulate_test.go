@@ -15,7 +15,7 @@ import (
 )
 
 func TestSimulate(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	api := New(w.local, w.parts.Log)
 	w.serve(ForSocket(api.Handler()))
 	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{

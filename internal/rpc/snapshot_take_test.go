@@ -18,9 +18,9 @@ import (
 // withSlowSnapshots returns a test cluster with the running machine "web", whose disk "root"
 // completes snapshots only when the test calls agentsPass. It also returns the API that the
 // cluster's clients call.
-func withSlowSnapshots(t *testing.T) (*world, *API) {
+func withSlowSnapshots(t *testing.T) (*fixture, *API) {
 	t.Helper()
-	w := newWorld(t)
+	w := newFixture(t)
 	api := New(w.local, w.parts.Log)
 	w.serve(ForSocket(api.Handler()))
 	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
@@ -35,7 +35,7 @@ func withSlowSnapshots(t *testing.T) (*world, *API) {
 }
 
 // requestedSnapshot waits until a snapshot of "root" is being taken.
-func (w *world) requestedSnapshot() (*catalog.State, *argonv1.Snapshot) {
+func (w *fixture) requestedSnapshot() (*catalog.State, *argonv1.Snapshot) {
 	w.t.Helper()
 	var found *argonv1.Snapshot
 	st, err := w.parts.Await(w.t.Context(), func(st *catalog.State) bool {
@@ -59,7 +59,7 @@ func TestSnapshotConsistency(t *testing.T) {
 	guests := w.parts.Guests.(*fakeGuests)
 	there := *w.parts
 	there.ServerID = "B"
-	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
 	remote := New(b.local, w.parts.Log)
 	b.serve(ForSocket(remote.Handler()))
 	w.setPeers(onePeer{machines: b.machines})

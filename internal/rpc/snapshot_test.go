@@ -14,22 +14,22 @@ import (
 )
 
 // withVolume returns a test cluster with simulated agents and one volume.
-func withVolume(t *testing.T, name string) *world {
+func withVolume(t *testing.T, name string) *fixture {
 	t.Helper()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.agents()
 	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 8 * ops.MiB})
 	w.must(err)
 	return w
 }
 
-func (w *world) snapshot(volume, name string) error {
+func (w *fixture) snapshot(volume, name string) error {
 	_, err := call(w.t, w.snaps.CreateSnapshot, &argonv1.CreateSnapshotRequest{Volume: volume, Name: name})
 	return err
 }
 
 // updateVolume changes a volume's record directly, bypassing the API.
-func (w *world) updateVolume(name string, change func(*argonv1.Volume)) {
+func (w *fixture) updateVolume(name string, change func(*argonv1.Volume)) {
 	w.t.Helper()
 	v, err := w.store.Volumes.ByName(w.t.Context(), name)
 	w.must(err)

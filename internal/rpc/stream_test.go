@@ -19,7 +19,7 @@ import (
 
 // withSnapshotData returns a test cluster with one in-memory volume, "db". The volume has two
 // snapshots, monday and tuesday, which differ slightly.
-func withSnapshotData(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesday []byte) {
+func withSnapshotData(t *testing.T) (w *fixture, fake *fakeVolumes, monday, tuesday []byte) {
 	t.Helper()
 	w = withVolume(t, "db")
 	monday = disk(8 * ops.MiB)
@@ -41,7 +41,7 @@ func withSnapshotData(t *testing.T) (w *world, fake *fakeVolumes, monday, tuesda
 	return w, fake, monday, tuesday
 }
 
-func (w *world) export(req *argonv1.ExportVolumeRequest) ([]byte, error) {
+func (w *fixture) export(req *argonv1.ExportVolumeRequest) ([]byte, error) {
 	s, err := w.volumes.ExportVolume(w.t.Context(), connect.NewRequest(req))
 	w.must(err)
 	defer s.Close()
@@ -53,7 +53,7 @@ func (w *world) export(req *argonv1.ExportVolumeRequest) ([]byte, error) {
 	return b.Bytes(), s.Err()
 }
 
-func (w *world) importVolume(name string, data []byte) (*argonv1.VolumeView, error) {
+func (w *fixture) importVolume(name string, data []byte) (*argonv1.VolumeView, error) {
 	s := w.volumes.ImportVolume(w.t.Context())
 	_ = s.Send(&argonv1.ImportVolumeRequest{Part: &argonv1.ImportVolumeRequest_Header_{Header: &argonv1.ImportVolumeRequest_Header{Name: name}}})
 	for chunk := range slices.Chunk(data, 100_000) {
@@ -76,7 +76,7 @@ func (w *world) importVolume(name string, data []byte) (*argonv1.VolumeView, err
 
 // diskFor registers a disk for the volume with the given name, before that volume is created and
 // connected.
-func (w *world) diskFor(fake *fakeVolumes, name string, content []byte) *fakeDisk {
+func (w *fixture) diskFor(fake *fakeVolumes, name string, content []byte) *fakeDisk {
 	d := &fakeDisk{data: content}
 	w.parts.Volumes = &namedVolumes{fake, w, name, d}
 	return d
@@ -85,7 +85,7 @@ func (w *world) diskFor(fake *fakeVolumes, name string, content []byte) *fakeDis
 // namedVolumes looks up a disk by volume name, which a test knows before the ID.
 type namedVolumes struct {
 	*fakeVolumes
-	w    *world
+	w    *fixture
 	name string
 	disk *fakeDisk
 }
@@ -202,7 +202,7 @@ func TestImportStreams(t *testing.T) {
 }
 
 // setNextSnapshots sets the contents of the volume's future snapshots.
-func (w *world) setNextSnapshots(fake *fakeVolumes, id string, base, now []byte) {
+func (w *fixture) setNextSnapshots(fake *fakeVolumes, id string, base, now []byte) {
 	for n := range 20 {
 		fake.snapshots[fmt.Sprint(id, "/", n+2)] = fakeView{data: now, before: base}
 	}
@@ -215,7 +215,7 @@ func flip(b []byte, at int) []byte {
 }
 
 func TestImportInvalidInput(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	s := w.volumes.ImportVolume(t.Context())
 	_ = s.CloseRequest()
 	_, err := s.Receive()

@@ -15,7 +15,7 @@ import (
 )
 
 // supportBundle returns the files of a bundle by path, and the items that are reported missing.
-func (w *world) supportBundle() (files map[string]string, missing []string) {
+func (w *fixture) supportBundle() (files map[string]string, missing []string) {
 	w.t.Helper()
 	stream, err := w.cluster.GetSupportBundle(w.t.Context(), connect.NewRequest(&argonv1.GetSupportBundleRequest{Directory: "d"}))
 	w.must(err)
@@ -44,7 +44,7 @@ func (w *world) supportBundle() (files map[string]string, missing []string) {
 }
 
 func TestSupportBundle(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.plantSecrets()
 	w.changeServer("B", func(s *argonv1.Server) { s.Meta.Labels = map[string]string{"bmc": "https://root:S3CRET@bmc"} })
 	w.setPeers(noPeer{})
@@ -77,8 +77,8 @@ func TestSupportBundle(t *testing.T) {
 // A server that has only part of the catalog collects the bundle itself, but fetches the cluster
 // status from a voter.
 func TestSupportBundleOnNonVoter(t *testing.T) {
-	w := confinedWorld(t)
-	c := w.partOf()
+	w := confinedFixture(t)
+	c := w.partialViewServer()
 	c.parts.Peers = ForwardTo(noPeer{}, "C")
 	c.local.writeLog(t, "log of c")
 	c.serve(ForSocket(New(c.local, c.parts.Log).Handler()))

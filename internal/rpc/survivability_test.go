@@ -7,7 +7,7 @@ import (
 )
 
 func TestStatusReportsSurvivability(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.server("A", func(s *argonv1.Server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER })
 	res, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	w.must(err)

@@ -11,7 +11,7 @@ import (
 )
 
 func TestTraceNetwork(t *testing.T) {
-	w := newFirewall(t)
+	w := newFirewallFixture(t)
 	for what, tt := range map[string]struct {
 		req  *argonv1.TraceNetworkRequest
 		want argonv1.ErrorReason
@@ -36,13 +36,13 @@ func TestTraceNetwork(t *testing.T) {
 // TestTraceQueriesServer checks that the outbound route is looked up on the machine's server, the
 // only one that knows it.
 func TestTraceQueriesServer(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	route := func(source string) func(netip.Addr) (netip.Addr, string, error) {
 		return func(netip.Addr) (netip.Addr, string, error) { return netip.MustParseAddr(source), "eth0", nil }
 	}
 	there := *w.parts
 	there.ServerID, there.Route = "B", route("203.0.113.2")
-	b := &world{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
 	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
 	w.parts.Route = route("203.0.113.1")

@@ -9,7 +9,7 @@ import (
 )
 
 func TestCheckUpgrade(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	res, err := call(t, w.cluster.CheckUpgrade, &argonv1.CheckUpgradeRequest{})
 	w.must(err)
 	if order := res.GetOrder(); !res.GetReady() || len(order) != 2 || order[1].GetServer() != "a" || !order[1].GetLeader() {

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-func (w *world) wantTrusted(name string, want bool) {
+func (w *fixture) wantTrusted(name string, want bool) {
 	w.t.Helper()
 	v, err := w.store.Volumes.ByName(w.t.Context(), name)
 	w.must(err)
@@ -20,7 +20,7 @@ func (w *world) wantTrusted(name string, want bool) {
 	}
 }
 
-func (w *world) trust(name string) error {
+func (w *fixture) trust(name string) error {
 	return second(call(w.t, w.volumes.TrustVolume, &argonv1.TrustVolumeRequest{Name: name}))
 }
 

@@ -12,7 +12,7 @@ import (
 // TestWatchMachine checks that each state is sent once and that removal ends the stream with an
 // error.
 func TestWatchMachine(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}
 	w.must(w.parts.Store.Machines.Create(t.Context(), m))
 	watch, err := w.machines.WatchMachine(t.Context(), connect.NewRequest(&argonv1.WatchMachineRequest{Name: "web"}))
@@ -43,7 +43,7 @@ func TestWatchMachine(t *testing.T) {
 }
 
 func TestWatchVolume(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.must(w.parts.Store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}}))
 	watch, err := w.volumes.WatchVolume(t.Context(), connect.NewRequest(&argonv1.WatchVolumeRequest{Name: "db"}))
 	w.must(err)

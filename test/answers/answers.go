@@ -36,18 +36,18 @@ type Watch struct {
 	own  net.HardwareAddr
 	ips  []netip.Addr
 
-	mu    sync.Mutex
-	asked uint32
-	turns map[netip.Addr]turns
-	// several records, for each address, the first pair of hosts that answered at the same time.
-	several map[netip.Addr]string
+	mu         sync.Mutex
+	probeCount uint32
+	turns      map[netip.Addr]turns
+	// conflicts records, for each address, the first pair of hosts that answered at the same time.
+	conflicts map[netip.Addr]string
 }
 
 // Begin starts watching the given addresses on a network device. The in argument must run the
 // function that it is given on the host that has the device.
 func Begin(t testing.TB, in func(func() error) error, device string, ips ...netip.Addr) *Watch {
 	t.Helper()
-	w := &Watch{t: t, ips: ips, turns: map[netip.Addr]turns{}, several: map[netip.Addr]string{}}
+	w := &Watch{t: t, ips: ips, turns: map[netip.Addr]turns{}, conflicts: map[netip.Addr]string{}}
 	if err := in(func() error {
 		d, err := net.InterfaceByName(device)
 		if err != nil {
@@ -86,8 +86,8 @@ func (w *Watch) probe(ended <-chan struct{}) {
 			return
 		}
 		w.mu.Lock()
-		w.asked++
-		asked := w.asked
+		w.probeCount++
+		asked := w.probeCount
 		w.mu.Unlock()
 		for _, ip := range w.ips {
 			// The sender IP address is zero, so no host caches it.
@@ -131,13 +131,13 @@ func (w *Watch) handleARP(arp []byte, now time.Time) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	at := 2*int(w.asked) + 1 // by default, treat the packet as an unsolicited claim made after the latest request
+	at := 2*int(w.probeCount) + 1 // by default, treat the packet as an unsolicited claim made after the latest request
 	if question := binary.BigEndian.Uint32(to[2:]); arp[7] == reply && bytes.Equal(to, probeMAC(question)) {
 		at = 2 * int(question)
 	}
 	list, others := w.turns[ip].addClaim(speaker, at, now)
-	if w.turns[ip] = list; len(others) > 0 && w.several[ip] == "" {
-		w.several[ip] = fmt.Sprintf("%s and %s", speaker, others[0])
+	if w.turns[ip] = list; len(others) > 0 && w.conflicts[ip] == "" {
+		w.conflicts[ip] = fmt.Sprintf("%s and %s", speaker, others[0])
 	}
 }
 
@@ -146,7 +146,7 @@ func (w *Watch) handleARP(arp []byte, now time.Time) {
 func (w *Watch) Conflicts() map[netip.Addr]string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return maps.Clone(w.several)
+	return maps.Clone(w.conflicts)
 }
 
 // Turn is a period during which one host answered for an address.

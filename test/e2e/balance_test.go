@@ -175,10 +175,10 @@ func checkMovedOnce(t *testing.T, c *harness.Cluster) {
 	for e, err := range client.All(t.Context(), c.API(c.S(1)).Events.ListEvents, &argonv1.ListEventsRequest{Limit: 500}, (*argonv1.ListEventsResponse).GetEvents) {
 		must(t, err)
 		switch e.GetReason() {
-		case "machine-moves":
+		case "machine-moving":
 			times[e.GetSubjectName()]++
 			went[e.GetSubjectName()] = e.GetMessage()
-		case "replica-moves":
+		case "replica-moving":
 			var id int
 			var to, from string
 			_, err := fmt.Sscanf(strings.ReplaceAll(e.GetMessage(), ",", ""), "creating replica %d on server %s to replace the replica on %s", &id, &to, &from)

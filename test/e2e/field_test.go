@@ -491,7 +491,7 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	if sums() != before {
 		t.Error("scrub modified a replica")
 	}
-	c.Eventually("an event reports the mismatch", func() bool { return strings.Contains(c.Argon(s, "events"), "scrub-unclear") })
+	c.Eventually("an event reports the mismatch", func() bool { return strings.Contains(c.Argon(s, "events"), "scrub-unresolved") })
 }
 
 // corruptReplicaFile writes random bytes into a file of the only replica on server s.

@@ -55,13 +55,13 @@ var migrationFaults = []struct {
 	root bool
 	// targetOnly is true if the fault affects only the target server, so the guest must not
 	// restart.
-	there bool
+	targetOnly bool
 }{
 	{name: "the source's daemon is killed", step: 1, do: func(t *testing.T, j *testMigration) { must(t, j.from.Kill(t.Context(), devcluster.Daemon)) }},
 	{name: "the target's daemon is killed", step: 3, do: func(t *testing.T, j *testMigration) { must(t, j.to.Kill(t.Context(), devcluster.Daemon)) }},
-	{name: "the target's QEMU is killed", step: 2, there: true, do: func(t *testing.T, j *testMigration) { must(t, j.to.Kill(t.Context(), devcluster.Guests)) }},
+	{name: "the target's QEMU is killed", step: 2, targetOnly: true, do: func(t *testing.T, j *testMigration) { must(t, j.to.Kill(t.Context(), devcluster.Guests)) }},
 	{
-		name: "the link is cut", step: 2, root: true, there: true,
+		name: "the link is cut", step: 2, root: true, targetOnly: true,
 		do: func(t *testing.T, j *testMigration) {
 			must(t, j.from.Mute(t.Context(), j.to))
 			must(t, j.to.Mute(t.Context(), j.from))
@@ -118,7 +118,7 @@ func TestMigrationFaults(t *testing.T) {
 				}
 				r := j.awaitEnd(w)
 				t.Logf("from %s to %s: %q, boot %s", j.from.Name, j.to.Name, r.GetFailure(), lastBoot(t, w))
-				if now := lastBoot(t, w); fault.there && r.GetFailure() != "" && now != boot {
+				if now := lastBoot(t, w); fault.targetOnly && r.GetFailure() != "" && now != boot {
 					t.Errorf("machine stayed on %s but was restarted: boot %s, then %s", j.from.Name, boot, now)
 				}
 				checkBootOrder(t, w)

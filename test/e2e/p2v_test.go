@@ -56,7 +56,7 @@ func TestP2VLegacyHost(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 3})
 	s := c.S(1)
 	ssh := "ssh -p 2222 -i " + key + " -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
-	absorb := func(more ...string) string {
+	importHost := func(more ...string) string {
 		t.Helper()
 		said, err := s.Command(t.Context(), append([]string{"machine", "import", "new", "--ssh", "root@" + old.Address, "--ssh-command", ssh}, more...)...).CombinedOutput()
 		t.Logf("%s", said)
@@ -64,14 +64,14 @@ func TestP2VLegacyHost(t *testing.T) {
 		return string(said)
 	}
 	stop := db.write()
-	if said := absorb("--hardware", "virtio"); !strings.Contains(said, "has the driver for virtio disks") || !strings.Contains(said, "--hardware legacy") {
+	if said := importHost("--hardware", "virtio"); !strings.Contains(said, "has the driver for virtio disks") || !strings.Contains(said, "--hardware legacy") {
 		t.Error("output does not warn that the machine will not boot and suggest a fix")
 	}
 	before := db.confirmed.Load()
-	if absorb("--hardware", "legacy"); db.confirmed.Load() == before {
+	if importHost("--hardware", "legacy"); db.confirmed.Load() == before {
 		t.Error("nothing was committed while the disk was copied")
 	}
-	absorb("--hardware", "legacy", "--last", "--stop", "systemctl stop 'postgresql*' && sync && echo u >/proc/sysrq-trigger && sleep 1", "--publish", "5432:5432")
+	importHost("--hardware", "legacy", "--last", "--stop", "systemctl stop 'postgresql*' && sync && echo u >/proc/sysrq-trigger && sleep 1", "--publish", "5432:5432")
 	stop()
 	began := time.Now()
 	run(t, "sh", "-c", ssh+" root@"+old.Address+" dd if=/dev/sda bs=4M iflag=direct >/dev/null")

@@ -148,22 +148,22 @@ func testStreams(t *testing.T, c *harness.Cluster, monday, tuesday []byte) {
 // checkAccounting compares each server's reported usage with its actual disk usage.
 func checkAccounting(t *testing.T, c *harness.Cluster) {
 	for _, s := range c.Servers() {
-		var said, found uint64
+		var reported, found uint64
 		c.Eventually("server "+s.Name+" reports its actual disk usage", func() bool {
 			res, err := client.Call(t.Context(), c.API(s).Servers.GetServer, &argonv1.GetServerRequest{Name: s.Name})
 			if err != nil {
 				return false
 			}
-			said = 0
+			reported = 0
 			for _, r := range res.GetServer().GetUsage().GetReplicas() {
-				said += r.GetUsedBytes()
+				reported += r.GetUsedBytes()
 			}
 			fields := strings.Fields(string(run(t, "du", "-s", "--block-size=1", filepath.Join(s.Dir, "volumes"))))
 			found, err = strconv.ParseUint(fields[0], 10, 64)
 			must(t, err)
-			return max(said, found)-min(said, found) <= found/100
+			return max(reported, found)-min(reported, found) <= found/100
 		})
-		t.Logf("%s: %d bytes reported, %d on disk", s.Name, said, found)
+		t.Logf("%s: %d bytes reported, %d on disk", s.Name, reported, found)
 	}
 }
 

@@ -117,8 +117,8 @@ func (h *host) Attach(ctx context.Context, req agentvolume.AttachRequest) (agent
 	return a, nil
 }
 
-// Instant implements agentvolume.Driver.
-func (*host) Instant(context.Context, string, int, func(context.Context) error) error {
+// JoinSnapshot implements agentvolume.Driver.
+func (*host) JoinSnapshot(context.Context, string, int, func(context.Context) error) error {
 	return errors.ErrUnsupported
 }
 

@@ -174,7 +174,7 @@ func cpuTime() time.Duration {
 // VoterHeap stops all simulated servers, and returns the remaining memory per voter in bytes and
 // the time that a garbage collection of it takes. Only Close may be called afterwards.
 func (w *World) VoterHeap() (heap int64, collection time.Duration) {
-	w.endServers()
+	w.stopServers()
 	runtime.GC()
 	began := time.Now()
 	runtime.GC()

@@ -80,11 +80,11 @@ func (t *watch) run() {
 		}
 		changed := view.Changed()
 		t.mu.Lock()
-		upsets, upset := t.faults, t.dirtyServers
+		faultCount, dirtyIDs := t.faults, t.dirtyServers
 		t.dirtyServers = nil
 		t.mu.Unlock()
 		if st, changes := feed.Take(); st != nil {
-			t.update(st, changes, upsets, upset)
+			t.update(st, changes, faultCount, dirtyIDs)
 		}
 		select {
 		case <-changed:
@@ -106,8 +106,8 @@ func (t *watch) run() {
 
 // update recomputes the tally from the catalog changes and for the servers in dirtyIDs. It records
 // faultCount as the number of faults that the tally reflects.
-func (t *watch) update(st *catalog.State, changes catalog.Changes, upsets int, upset []string) {
-	for _, id := range upset {
+func (t *watch) update(st *catalog.State, changes catalog.Changes, faultCount int, dirtyIDs []string) {
+	for _, id := range dirtyIDs {
 		for m := range st.MachinesOn(id) {
 			t.machine(m.GetMeta().GetId(), m)
 		}
@@ -136,7 +136,7 @@ func (t *watch) update(st *catalog.State, changes catalog.Changes, upsets int, u
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.tally, t.at, t.tallied = Tally{Unplaced: len(t.unplaced), Down: len(t.down), Degraded: len(t.degraded)}, time.Now(), upsets
+	t.tally, t.at, t.tallied = Tally{Unplaced: len(t.unplaced), Down: len(t.down), Degraded: len(t.degraded)}, time.Now(), faultCount
 	close(t.changed)
 	t.changed = make(chan struct{})
 }

@@ -260,7 +260,7 @@ func (w *World) allLive(ctx context.Context, ids []string) error {
 }
 
 // stopServers stops all simulated servers.
-func (w *World) endServers() {
+func (w *World) stopServers() {
 	w.end()
 	if w.watch != nil {
 		w.watch.loop.Wait()
@@ -276,7 +276,7 @@ func (w *World) endServers() {
 
 // Close stops all simulated servers and voters.
 func (w *World) Close() {
-	w.endServers()
+	w.stopServers()
 	for _, v := range w.voters {
 		v.endLoops()
 	}

@@ -24,7 +24,7 @@ type event struct {
 
 // runSchedule injects and reverts each fault of a schedule, then waits for the rest of the
 // duration.
-func (w *world) runSchedule(ctx context.Context, steps []Step, during time.Duration) error {
+func (w *soakEnv) runSchedule(ctx context.Context, steps []Step, during time.Duration) error {
 	var events []event
 	for _, s := range steps {
 		events = append(events, event{at: s.At, step: s})
@@ -55,7 +55,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-func (w *world) applyEvent(ctx context.Context, e event) error {
+func (w *soakEnv) applyEvent(ctx context.Context, e event) error {
 	var on []*devcluster.Server
 	for _, n := range e.step.Servers {
 		on = append(on, w.Servers()[n])
@@ -75,7 +75,7 @@ func (w *world) applyEvent(ctx context.Context, e event) error {
 	return w.inject(ctx, e.step, on)
 }
 
-func (w *world) addActiveFaults(on []*devcluster.Server, n int) {
+func (w *soakEnv) addActiveFaults(on []*devcluster.Server, n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range on {
@@ -83,7 +83,7 @@ func (w *world) addActiveFaults(on []*devcluster.Server, n int) {
 	}
 }
 
-func (w *world) inject(ctx context.Context, step Step, on []*devcluster.Server) error {
+func (w *soakEnv) inject(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
 	case Kill, Quorum:
 		return each(on, func(s *devcluster.Server) error { return s.Kill(ctx) })
@@ -105,7 +105,7 @@ func (w *world) inject(ctx context.Context, step Step, on []*devcluster.Server) 
 	return fmt.Errorf("unknown fault %s", step.Fault)
 }
 
-func (w *world) revert(ctx context.Context, step Step, on []*devcluster.Server) error {
+func (w *soakEnv) revert(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
 	case Kill, Quorum, Power, PowerAll:
 		// Start the servers in random order and at different times.
@@ -136,7 +136,7 @@ func each(on []*devcluster.Server, do func(*devcluster.Server) error) error {
 
 // start starts servers with random delays. It does not wait for one before starting the next,
 // because a server may be waiting for its peers.
-func (w *world) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Server) error {
+func (w *soakEnv) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Server) error {
 	errs := make(chan error, len(on))
 	for _, s := range on {
 		w.logf("starting %s", s.Name)
@@ -153,7 +153,7 @@ func (w *world) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Serv
 // cutPower cuts the power of the given servers. Acknowledged but unflushed writes must survive if
 // an in-sync replica on a fault-free server has them. If such a replica is not known to exist,
 // cutPower tells the jobs, through w.cuts, that only flushed writes must survive.
-func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
+func (w *soakEnv) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	sure := len(on) == 1 && !w.othersFaulty(on[0])
 	for _, j := range w.jobs {
 		sure = sure && w.allInSync(j.name)
@@ -169,7 +169,7 @@ func (w *world) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	return err
 }
 
-func (w *world) othersFaulty(not *devcluster.Server) bool {
+func (w *soakEnv) othersFaulty(not *devcluster.Server) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for name, n := range w.activeFaults {

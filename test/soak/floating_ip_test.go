@@ -19,13 +19,13 @@ var siteIP = netip.MustParseAddr("10.91.0.50")
 // floatingIPWorkload is an external host that reaches a machine through a floating IP. The machine
 // migrates while servers fail. Two servers must never answer for the address at once.
 type floatingIPWorkload struct {
-	w *world
+	w *soakEnv
 	o *operator
 	// moved counts the successful migrations during faults.
 	moved int
 }
 
-func newFloatingIPWorkload(w *world, o *operator) *floatingIPWorkload {
+func newFloatingIPWorkload(w *soakEnv, o *operator) *floatingIPWorkload {
 	s := w.S(1)
 	w.Argon(s, "image", "import", "tiny", harness.TinyImage(w.T))
 	w.Argon(s, "network", "create", "office", "--bridge", devcluster.LANBridge)

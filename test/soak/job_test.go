@@ -34,7 +34,7 @@ const (
 
 // job runs I/O against one volume, in sessions on varying servers.
 type job struct {
-	w      *world
+	w      *soakEnv
 	name   string
 	ledger *Ledger
 	rng    *rand.Rand
@@ -52,7 +52,7 @@ type job struct {
 	interrupted atomic.Uint64 // sessions that ended with an error
 }
 
-func newJob(w *world, n int, name string) *job {
+func newJob(w *soakEnv, n int, name string) *job {
 	return &job{
 		w: w, name: name, size: volumeSize,
 		ledger:      NewLedger(uint64(n+1), 0, ledgerSize/CellSize, w.seed),

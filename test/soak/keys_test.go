@@ -31,7 +31,7 @@ const (
 // time while servers fail. Each key's history must be linearizable, which implies that no
 // acknowledged write is lost.
 type kvWorkload struct {
-	w *world
+	w *soakEnv
 	// instances maps server names to instance IDs.
 	instances map[string]string
 	keys      []*usedKey
@@ -45,7 +45,7 @@ type usedKey struct {
 }
 
 // newKVWorkload starts the app, reusing the image of the singleton workload.
-func newKVWorkload(w *world) *kvWorkload {
+func newKVWorkload(w *soakEnv) *kvWorkload {
 	k := &kvWorkload{w: w, instances: map[string]string{}}
 	w.Argon(w.S(1), "app", "run", "keeper", "--image", "db", "--instances", "all", "--memory", "64MiB")
 	v, err := w.AppView(w.S(1), "keeper")

@@ -24,7 +24,7 @@ const (
 // operator runs administrative commands on volumes that are in use. It creates, verifies, removes
 // and rolls back to snapshots, and resizes and scrubs volumes. Commands may fail during faults.
 type operator struct {
-	w         *world
+	w         *soakEnv
 	rng       *rand.Rand
 	snapshots map[*job]map[string]*SnapshotModel
 	// leftoverClones lists clones that may exist and have not been removed yet.
@@ -33,7 +33,7 @@ type operator struct {
 	done           map[string]int
 }
 
-func newOperator(w *world) *operator {
+func newOperator(w *soakEnv) *operator {
 	o := &operator{
 		w: w, rng: rand.New(rand.NewPCG(w.seed, 2)),
 		snapshots: make(map[*job]map[string]*SnapshotModel), done: make(map[string]int),

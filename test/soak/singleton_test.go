@@ -15,7 +15,7 @@ import (
 // every count that the app has synced and reported must still be on the volume at the app's next
 // start, and two instances must never run at once.
 type singletonWorkload struct {
-	w  *world
+	w  *soakEnv
 	id string
 	// reported is the highest count that the app has reported. starts is the number of observed
 	// starts.
@@ -23,7 +23,7 @@ type singletonWorkload struct {
 	starts   int
 }
 
-func newSingletonWorkload(w *world) *singletonWorkload {
+func newSingletonWorkload(w *soakEnv) *singletonWorkload {
 	s := w.S(1)
 	w.Argon(s, "app", "run", "db", harness.Program(w.T), "--singleton", "--memory", "64MiB", "--publish", "8081:80", "--volume", "dbdata:/data,size=64MiB,replicas=3", "--", "count")
 	v, err := w.AppView(s, "db")

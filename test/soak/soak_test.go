@@ -38,7 +38,7 @@ const (
 )
 
 // soakEnv holds the cluster under test and the workloads that run on it.
-type world struct {
+type soakEnv struct {
 	*harness.Cluster
 	seed  uint64
 	began time.Time
@@ -67,7 +67,7 @@ func TestSoak(t *testing.T) {
 	}
 	during := time.Duration(*minutes * float64(time.Minute))
 	t.Logf("to reproduce: make soak MINUTES=%v SEED=%d", *minutes, *seed)
-	w := &world{
+	w := &soakEnv{
 		Cluster: harness.Up(t, devcluster.Options{Servers: servers, Netns: true, Disk: diskSize}),
 		seed:    *seed, began: time.Now(), activeFaults: make(map[string]int),
 	}
@@ -126,12 +126,12 @@ func TestSoak(t *testing.T) {
 }
 
 // logf logs a message with the time since the start of the test.
-func (w *world) logf(format string, args ...any) {
+func (w *soakEnv) logf(format string, args ...any) {
 	w.T.Logf("%8.3fs %s", time.Since(w.began).Seconds(), fmt.Sprintf(format, args...))
 }
 
 // awaitRecovery waits until the cluster is ready and each volume has been used again.
-func (w *world) awaitRecovery() {
+func (w *soakEnv) awaitRecovery() {
 	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()
 	if err := w.WaitReady(ctx); err != nil {
@@ -145,7 +145,7 @@ func (w *world) awaitRecovery() {
 
 // check reads an idle volume on each server that has a replica, so that reads are served by that
 // replica. All replicas must match the ledger and each other.
-func (w *world) check(j *job) {
+func (w *soakEnv) check(j *job) {
 	w.Healthy(w.S(1), j.name)
 	v, err := w.Volume(w.S(1), j.name)
 	if err != nil {
@@ -176,7 +176,7 @@ func (w *world) check(j *job) {
 }
 
 // checkScrub scrubs the volume and checks that the scrub finds no differences.
-func (w *world) checkScrub(j *job) {
+func (w *soakEnv) checkScrub(j *job) {
 	w.Argon(w.S(1), "volume", "scrub", j.name, "--wait")
 	v, err := w.Volume(w.S(1), j.name)
 	if err != nil {
@@ -190,7 +190,7 @@ func (w *world) checkScrub(j *job) {
 
 // checkUsage waits until each replica's reported usage is within 1% of the disk space that its
 // files occupy.
-func (w *world) checkUsage(j *job) {
+func (w *soakEnv) checkUsage(j *job) {
 	w.Eventually(j.name+" reports accurate disk usage", func() bool {
 		v, err := w.Volume(w.S(1), j.name)
 		if err != nil || len(v.GetUsage()) < len(v.GetVolume().GetReplicas()) {
@@ -227,7 +227,7 @@ func diskUsage(dir string) int64 {
 }
 
 // sum checks the ledger's region on a server and returns a checksum of the whole volume.
-func (w *world) sum(s *devcluster.Server, j *job) (string, error) {
+func (w *soakEnv) sum(s *devcluster.Server, j *job) (string, error) {
 	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()
 	var c *connection
@@ -259,7 +259,7 @@ func (w *world) sum(s *devcluster.Server, j *job) (string, error) {
 
 // allInSync reports whether a volume has at least two replicas and all desired replicas are in
 // sync.
-func (w *world) allInSync(name string) bool {
+func (w *soakEnv) allInSync(name string) bool {
 	for _, s := range w.Servers() {
 		if w.hasFault(s.Name) {
 			continue
@@ -279,7 +279,7 @@ func (w *world) allInSync(name string) bool {
 	return false
 }
 
-func (w *world) hasFault(name string) bool {
+func (w *soakEnv) hasFault(name string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.activeFaults[name] > 0

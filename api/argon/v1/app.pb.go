@@ -9,13 +9,14 @@
 package argonv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -86,8 +87,8 @@ type App struct {
 	Spec  *AppSpec               `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The desired state of the app and all its instances: running, stopped or removed.
 	Desired DesiredState `protobuf:"varint,3,opt,name=desired,proto3,enum=argon.v1.DesiredState" json:"desired,omitempty"`
-	// Incremented by each change to the instances' configuration. Instances are updated to it one at a
-	// time.
+	// Incremented by each change to the instances' configuration. Instances are updated to the new
+	// revision one at a time.
 	Revision uint32 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The previous revisions, oldest first.
 	History []*AppRevision `protobuf:"bytes,5,rep,name=history,proto3" json:"history,omitempty"`
@@ -100,7 +101,8 @@ type App struct {
 	Run        uint32                 `protobuf:"varint,8,opt,name=run,proto3" json:"run,omitempty"`
 	RunStarted *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=run_started,json=runStarted,proto3" json:"run_started,omitempty"`
 	RunEnded   *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=run_ended,json=runEnded,proto3" json:"run_ended,omitempty"`
-	// Instances with a lower revision are restarted, even if their configuration is unchanged.
+	// A revision number. Instances with a lower revision are restarted, even if their configuration is
+	// unchanged.
 	Restart uint32 `protobuf:"varint,11,opt,name=restart,proto3" json:"restart,omitempty"`
 	// The update is paused because a new instance is not healthy; problem has the reason. The update
 	// resumes when that instance becomes healthy.
@@ -241,8 +243,8 @@ type AppSpec struct {
 	ServerLabels map[string]string `protobuf:"bytes,7,rep,name=server_labels,json=serverLabels,proto3" json:"server_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// If set, the instances are the tasks of a job. Otherwise they run continuously.
 	Job *Job `protobuf:"bytes,8,opt,name=job,proto3" json:"job,omitempty"`
-	// The minimum number of instances that keep running during updates and drains. 0 means all but a
-	// tenth, or all but one if there are fewer than twenty.
+	// The minimum number of instances that keep running during updates and drains. If it is 0, a tenth
+	// of the instances may be down at once, or one instance if there are fewer than twenty.
 	MinAvailable uint32 `protobuf:"varint,9,opt,name=min_available,json=minAvailable,proto3" json:"min_available,omitempty"`
 	// The names of the apps that may join this app's messaging group (Container.share). Changing the
 	// list replaces no instance, and a rollback does not change it.
@@ -479,9 +481,9 @@ type AppVolume struct {
 	Name     string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Path     string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// A missing volume is created with this size (default 10 GiB) and replica count (default 2), or as
-	// a local volume on the instance's server. An app's volume that is smaller than size_bytes is
-	// grown.
+	// If the volume does not exist, it is created with this size (default 10 GiB) and replica count
+	// (default 2), or as a local volume on the instance's server. An existing volume of the app that is
+	// smaller than size_bytes is grown.
 	SizeBytes uint64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Replicas  uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	Local     bool   `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
@@ -729,23 +731,26 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_proto_rawDescData
 }
 
-var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
-var file_argon_v1_app_proto_goTypes = []any{
-	(OnUpdateFailure)(0),          // 0: argon.v1.OnUpdateFailure
-	(*App)(nil),                   // 1: argon.v1.App
-	(*AppSpec)(nil),               // 2: argon.v1.AppSpec
-	(*Job)(nil),                   // 3: argon.v1.Job
-	(*AppVolume)(nil),             // 4: argon.v1.AppVolume
-	(*AppRevision)(nil),           // 5: argon.v1.AppRevision
-	nil,                           // 6: argon.v1.AppSpec.ServerLabelsEntry
-	(*Meta)(nil),                  // 7: argon.v1.Meta
-	(DesiredState)(0),             // 8: argon.v1.DesiredState
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-	(*MachineSpec)(nil),           // 10: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
-	(*Storage)(nil),               // 12: argon.v1.Storage
-}
+var (
+	file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+	file_argon_v1_app_proto_msgTypes  = make([]protoimpl.MessageInfo, 6)
+	file_argon_v1_app_proto_goTypes   = []any{
+		OnUpdateFailure(0),            // 0: argon.v1.OnUpdateFailure
+		(*App)(nil),                   // 1: argon.v1.App
+		(*AppSpec)(nil),               // 2: argon.v1.AppSpec
+		(*Job)(nil),                   // 3: argon.v1.Job
+		(*AppVolume)(nil),             // 4: argon.v1.AppVolume
+		(*AppRevision)(nil),           // 5: argon.v1.AppRevision
+		nil,                           // 6: argon.v1.AppSpec.ServerLabelsEntry
+		(*Meta)(nil),                  // 7: argon.v1.Meta
+		DesiredState(0),               // 8: argon.v1.DesiredState
+		(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+		(*MachineSpec)(nil),           // 10: argon.v1.MachineSpec
+		(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
+		(*Storage)(nil),               // 12: argon.v1.Storage
+	}
+)
+
 var file_argon_v1_app_proto_depIdxs = []int32{
 	7,  // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
 	2,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec

@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
@@ -29,7 +30,8 @@ const (
 type FollowCatalogRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Volumes that the server's users need, in addition to those that concern the server anyway.
+	// The IDs of additional volumes that the server's users need, beyond the volumes that the server
+	// receives by default.
 	VolumeIds []string `protobuf:"bytes,2,rep,name=volume_ids,json=volumeIds,proto3" json:"volume_ids,omitempty"`
 	// In the first request: the server records that the caller already has. If unset, it has none.
 	KnownServers  *KnownServers `protobuf:"bytes,3,opt,name=known_servers,json=knownServers,proto3" json:"known_servers,omitempty"`
@@ -143,7 +145,7 @@ func (x *KnownServers) GetCount() uint32 {
 
 type FollowCatalogResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// All records that concern the server have been sent up to this revision.
+	// The revision up to which all records relevant to the server have been sent.
 	Revision int64            `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Records  []*CatalogRecord `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
 	// More responses follow for the same revision.
@@ -154,7 +156,8 @@ type FollowCatalogResponse struct {
 	Full bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
 	// How long the responding server has been without updates from the catalog.
 	Behind *durationpb.Duration `protobuf:"bytes,6,opt,name=behind,proto3" json:"behind,omitempty"`
-	// In the first response: all known servers still exist, and only those that changed are sent.
+	// In the first response: every server in known_servers still exists, so only the server records
+	// that changed are sent.
 	ServersKept   bool `protobuf:"varint,7,opt,name=servers_kept,json=serversKept,proto3" json:"servers_kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -239,7 +242,8 @@ func (x *FollowCatalogResponse) GetServersKept() bool {
 	return false
 }
 
-// CatalogRecord is a record that is new, has changed, or no longer concerns the server.
+// CatalogRecord is a record that is new, has changed, or is no longer relevant to the receiving
+// server.
 type CatalogRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -343,15 +347,18 @@ func file_argon_v1_catalog_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_catalog_service_proto_rawDescData
 }
 
-var file_argon_v1_catalog_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-var file_argon_v1_catalog_service_proto_goTypes = []any{
-	(*FollowCatalogRequest)(nil),  // 0: argon.v1.FollowCatalogRequest
-	(*KnownServers)(nil),          // 1: argon.v1.KnownServers
-	(*FollowCatalogResponse)(nil), // 2: argon.v1.FollowCatalogResponse
-	(*CatalogRecord)(nil),         // 3: argon.v1.CatalogRecord
-	(*Cluster)(nil),               // 4: argon.v1.Cluster
-	(*durationpb.Duration)(nil),   // 5: google.protobuf.Duration
-}
+var (
+	file_argon_v1_catalog_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+	file_argon_v1_catalog_service_proto_goTypes  = []any{
+		(*FollowCatalogRequest)(nil),  // 0: argon.v1.FollowCatalogRequest
+		(*KnownServers)(nil),          // 1: argon.v1.KnownServers
+		(*FollowCatalogResponse)(nil), // 2: argon.v1.FollowCatalogResponse
+		(*CatalogRecord)(nil),         // 3: argon.v1.CatalogRecord
+		(*Cluster)(nil),               // 4: argon.v1.Cluster
+		(*durationpb.Duration)(nil),   // 5: google.protobuf.Duration
+	}
+)
+
 var file_argon_v1_catalog_service_proto_depIdxs = []int32{
 	1, // 0: argon.v1.FollowCatalogRequest.known_servers:type_name -> argon.v1.KnownServers
 	3, // 1: argon.v1.FollowCatalogResponse.records:type_name -> argon.v1.CatalogRecord

@@ -9,13 +9,14 @@
 package argonv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -97,26 +98,27 @@ type Cluster struct {
 	// The CAs of earlier incarnations. A certificate from one of them proves that a server was a member
 	// of the cluster.
 	FormerCaCertificatesPem []string `protobuf:"bytes,8,rep,name=former_ca_certificates_pem,json=formerCaCertificatesPem,proto3" json:"former_ca_certificates_pem,omitempty"`
-	// A certificate for the key of each CA except the first, signed by the preceding CA. This includes
-	// CA rotations within an incarnation (ca_rotation). The chain proves to servers of an earlier
-	// incarnation that a later one exists.
+	// One certificate for the key of each CA except the first, signed by the preceding CA. CAs created
+	// by a rotation within an incarnation (ca_rotation) are included. The chain proves to servers of an
+	// earlier incarnation that a later incarnation exists.
 	SuccessionCertificatesPem []string `protobuf:"bytes,9,rep,name=succession_certificates_pem,json=successionCertificatesPem,proto3" json:"succession_certificates_pem,omitempty"`
 	// The etcd cluster that stores app data, separate from the catalog. Unset until an app needs it.
 	AppEtcd *AppEtcd `protobuf:"bytes,10,opt,name=app_etcd,json=appEtcd,proto3" json:"app_etcd,omitempty"`
 	// The ID of the key that encrypts new secrets. Every server that is not confined stores the key in
 	// its data directory.
 	SecretKeyId string `protobuf:"bytes,11,opt,name=secret_key_id,json=secretKeyId,proto3" json:"secret_key_id,omitempty"`
-	// The key that replaces it once those servers all have it. Empty if no rotation is pending.
+	// The ID of the key that replaces secret_key_id once every server that is not confined has stored
+	// it. Empty if no rotation is pending.
 	NextSecretKeyId string `protobuf:"bytes,20,opt,name=next_secret_key_id,json=nextSecretKeyId,proto3" json:"next_secret_key_id,omitempty"`
 	// The previous key, until all secrets are re-encrypted. Empty afterwards.
 	FormerSecretKeyId string `protobuf:"bytes,21,opt,name=former_secret_key_id,json=formerSecretKeyId,proto3" json:"former_secret_key_id,omitempty"`
 	// The most recently retired keys, which servers must delete.
 	ForgottenSecretKeyIds []string `protobuf:"bytes,22,rep,name=forgotten_secret_key_ids,json=forgottenSecretKeyIds,proto3" json:"forgotten_secret_key_ids,omitempty"`
-	// The seed from which the app CA is derived. If unset, the seed comes from the current secret key,
-	// which has never been rotated.
+	// The seed from which the app CA is derived. It is unset if the secret key has never been rotated;
+	// the seed is then derived from that key.
 	AppsCa *SecretValue `protobuf:"bytes,23,opt,name=apps_ca,json=appsCa,proto3" json:"apps_ca,omitempty"`
-	// When a one-time rebalance was requested, which makes all proposed moves regardless of the
-	// settings. Unset if none is in progress.
+	// The time at which a one-time rebalance was requested. Such a rebalance makes all proposed moves
+	// regardless of the settings. Unset if none is in progress.
 	RebalanceRequested *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=rebalance_requested,json=rebalanceRequested,proto3" json:"rebalance_requested,omitempty"`
 	// The CA rotation in progress, if any.
 	CaRotation *CaRotation `protobuf:"bytes,51,opt,name=ca_rotation,json=caRotation,proto3" json:"ca_rotation,omitempty"`
@@ -480,7 +482,7 @@ type Settings struct {
 	CpuOvercommit uint32 `protobuf:"varint,6,opt,name=cpu_overcommit,json=cpuOvercommit,proto3" json:"cpu_overcommit,omitempty"`
 	// The maximum size of an unpacked container image [16 GiB].
 	MaxUnpackedImageBytes uint64 `protobuf:"varint,40,opt,name=max_unpacked_image_bytes,json=maxUnpackedImageBytes,proto3" json:"max_unpacked_image_bytes,omitempty"`
-	// What is rebalanced automatically.
+	// Selects which objects are rebalanced automatically.
 	Balance Balance `protobuf:"varint,7,opt,name=balance,proto3,enum=argon.v1.Balance" json:"balance,omitempty"`
 	// The hours of the day, in UTC, during which rebalancing moves may start, such as "22-6". Empty
 	// means always.
@@ -494,9 +496,10 @@ type Settings struct {
 	BalanceBytesPerSecond uint64 `protobuf:"varint,10,opt,name=balance_bytes_per_second,json=balanceBytesPerSecond,proto3" json:"balance_bytes_per_second,omitempty"`
 	// The maximum number of concurrent moves into or out of a zone [8].
 	BalanceLinkMoves uint32 `protobuf:"varint,11,opt,name=balance_link_moves,json=balanceLinkMoves,proto3" json:"balance_link_moves,omitempty"`
-	// IP addresses, CIDR prefixes and host names that servers may download images from although
-	// they are not public: loopback, link-local, private, or a server's own. Each entry may have a
-	// port, such as "registry.lan:5000". Empty: only public addresses are allowed.
+	// An allowlist of IP addresses, CIDR prefixes and host names that servers may download images from
+	// even though they are not public (loopback, link-local, private, or a server's own address). Each
+	// entry may have a port, such as "registry.lan:5000". If the list is empty, only public addresses
+	// are allowed.
 	ImportAllow   []string `protobuf:"bytes,70,rep,name=import_allow,json=importAllow,proto3" json:"import_allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -965,23 +968,26 @@ func file_argon_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_proto_rawDescData
 }
 
-var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
-var file_argon_v1_cluster_proto_goTypes = []any{
-	(Balance)(0),                  // 0: argon.v1.Balance
-	(*Cluster)(nil),               // 1: argon.v1.Cluster
-	(*CaRotation)(nil),            // 2: argon.v1.CaRotation
-	(*AppEtcd)(nil),               // 3: argon.v1.AppEtcd
-	(*AppEtcdMember)(nil),         // 4: argon.v1.AppEtcdMember
-	(*Settings)(nil),              // 5: argon.v1.Settings
-	(*Token)(nil),                 // 6: argon.v1.Token
-	(*ClientCertificate)(nil),     // 7: argon.v1.ClientCertificate
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-	(*SecretValue)(nil),           // 9: argon.v1.SecretValue
-	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
-	(CpuLevel)(0),                 // 11: argon.v1.CpuLevel
-	(Role)(0),                     // 12: argon.v1.Role
-}
+var (
+	file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+	file_argon_v1_cluster_proto_msgTypes  = make([]protoimpl.MessageInfo, 7)
+	file_argon_v1_cluster_proto_goTypes   = []any{
+		Balance(0),                    // 0: argon.v1.Balance
+		(*Cluster)(nil),               // 1: argon.v1.Cluster
+		(*CaRotation)(nil),            // 2: argon.v1.CaRotation
+		(*AppEtcd)(nil),               // 3: argon.v1.AppEtcd
+		(*AppEtcdMember)(nil),         // 4: argon.v1.AppEtcdMember
+		(*Settings)(nil),              // 5: argon.v1.Settings
+		(*Token)(nil),                 // 6: argon.v1.Token
+		(*ClientCertificate)(nil),     // 7: argon.v1.ClientCertificate
+		(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+		(*SecretValue)(nil),           // 9: argon.v1.SecretValue
+		(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
+		CpuLevel(0),                   // 11: argon.v1.CpuLevel
+		Role(0),                       // 12: argon.v1.Role
+	}
+)
+
 var file_argon_v1_cluster_proto_depIdxs = []int32{
 	8,  // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
 	5,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings

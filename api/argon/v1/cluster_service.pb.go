@@ -10,14 +10,15 @@
 package argonv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -92,7 +93,8 @@ const (
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM      SurvivabilityLimit = 1
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS    SurvivabilityLimit = 2
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY    SurvivabilityLimit = 3
-	// The capacity check for one more failure was too expensive; servers is a lower bound.
+	// The capacity check for one more failure was too expensive, so Survivability.servers is a lower
+	// bound.
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN SurvivabilityLimit = 4
 )
 
@@ -633,8 +635,8 @@ type AdmitRequest struct {
 	CertificateRequest []byte `protobuf:"bytes,2,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
 	// The joining server's name, address, ports, zone, witness flag and capacity.
 	Server *Server `protobuf:"bytes,3,opt,name=server,proto3" json:"server,omitempty"`
-	// For a server that rejoins from an earlier incarnation and keeps its identity: its old
-	// certificate. The certificate request must use the same key.
+	// The old certificate of a server that rejoins from an earlier incarnation and keeps its identity.
+	// The certificate request must use the same key.
 	FormerCertificatePem string `protobuf:"bytes,4,opt,name=former_certificate_pem,json=formerCertificatePem,proto3" json:"former_certificate_pem,omitempty"`
 	// The roles that the operator asked for. If it is empty, the server gets the
 	// roles that the token allows.
@@ -1098,7 +1100,8 @@ type StatusResponse struct {
 	Warnings []string `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Unset while no voter answers.
 	Catalog *CatalogUsage `protobuf:"bytes,13,opt,name=catalog,proto3" json:"catalog,omitempty"`
-	// Spare CPU and memory only; survivability is the overall figure.
+	// The failures that the cluster tolerates if only CPU and memory are considered. See survivability
+	// for the figure that also considers quorum and replicas.
 	SpareCapacity *SpareCapacity `protobuf:"bytes,14,opt,name=spare_capacity,json=spareCapacity,proto3" json:"spare_capacity,omitempty"`
 	// Unset while no voter answers.
 	Survivability *Survivability `protobuf:"bytes,30,opt,name=survivability,proto3" json:"survivability,omitempty"`
@@ -1269,7 +1272,7 @@ func (x *StatusResponse) GetCaRotationBlockers() []string {
 type Survivability struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Servers uint32                 `protobuf:"varint,1,opt,name=servers,proto3" json:"servers,omitempty"`
-	// The constraint that rules out one more failure.
+	// The constraint that prevents the cluster from surviving one more server failure.
 	Limit SurvivabilityLimit `protobuf:"varint,2,opt,name=limit,proto3,enum=argon.v1.SurvivabilityLimit" json:"limit,omitempty"`
 	// The cause in one line, such as "3 of 3 voters are up".
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
@@ -2331,17 +2334,18 @@ type BalanceMove struct {
 	VolumeName     string                 `protobuf:"bytes,2,opt,name=volume_name,json=volumeName,proto3" json:"volume_name,omitempty"`
 	FromServerName string                 `protobuf:"bytes,3,opt,name=from_server_name,json=fromServerName,proto3" json:"from_server_name,omitempty"`
 	ToServerName   string                 `protobuf:"bytes,4,opt,name=to_server_name,json=toServerName,proto3" json:"to_server_name,omitempty"`
-	// How much fuller the source is than the target would be, in percentage points.
+	// The utilization of the source server minus that of the target server after the move, in
+	// percentage points.
 	Gain float64 `protobuf:"fixed64,5,opt,name=gain,proto3" json:"gain,omitempty"`
 	// The amount of data to copy.
 	Bytes uint64 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// A one-line reason why the move is not made automatically. Empty if it is.
+	// A one-line reason why the move is not made automatically. Empty for an automatic move.
 	SkipReason string `protobuf:"bytes,7,opt,name=skip_reason,json=skipReason,proto3" json:"skip_reason,omitempty"`
 	// The move is in progress.
 	InProgress bool   `protobuf:"varint,8,opt,name=in_progress,json=inProgress,proto3" json:"in_progress,omitempty"`
 	ImageName  string `protobuf:"bytes,9,opt,name=image_name,json=imageName,proto3" json:"image_name,omitempty"`
-	// The placement rule that the move fixes, regardless of the gain: "zones", "anti-affinity" or
-	// "affinity". Empty if the move is made for its gain.
+	// The violated placement rule that the move fixes: "zones", "anti-affinity" or "affinity". Such a
+	// move is made regardless of its gain. Empty if the move only improves the balance.
 	ViolatedRule  string `protobuf:"bytes,10,opt,name=violated_rule,json=violatedRule,proto3" json:"violated_rule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3439,69 +3443,72 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_service_proto_rawDescData
 }
 
-var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
-var file_argon_v1_cluster_service_proto_goTypes = []any{
-	(ClusterState)(0),                      // 0: argon.v1.ClusterState
-	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
-	(*CatalogUsage)(nil),                   // 2: argon.v1.CatalogUsage
-	(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
-	(*InitRequest)(nil),                    // 5: argon.v1.InitRequest
-	(*InitResponse)(nil),                   // 6: argon.v1.InitResponse
-	(*JoinRequest)(nil),                    // 7: argon.v1.JoinRequest
-	(*JoinResponse)(nil),                   // 8: argon.v1.JoinResponse
-	(*AdmitRequest)(nil),                   // 9: argon.v1.AdmitRequest
-	(*AdmitResponse)(nil),                  // 10: argon.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),        // 11: argon.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil),       // 12: argon.v1.RenewCertificateResponse
-	(*RotateCaRequest)(nil),                // 13: argon.v1.RotateCaRequest
-	(*RotateCaResponse)(nil),               // 14: argon.v1.RotateCaResponse
-	(*BackupClusterRequest)(nil),           // 15: argon.v1.BackupClusterRequest
-	(*BackupClusterResponse)(nil),          // 16: argon.v1.BackupClusterResponse
-	(*StatusRequest)(nil),                  // 17: argon.v1.StatusRequest
-	(*StatusResponse)(nil),                 // 18: argon.v1.StatusResponse
-	(*Survivability)(nil),                  // 19: argon.v1.Survivability
-	(*SpareCapacity)(nil),                  // 20: argon.v1.SpareCapacity
-	(*CreateTokenRequest)(nil),             // 21: argon.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),            // 22: argon.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),              // 23: argon.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),             // 24: argon.v1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),             // 25: argon.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),            // 26: argon.v1.DeleteTokenResponse
-	(*IssueClientCertificateRequest)(nil),  // 27: argon.v1.IssueClientCertificateRequest
-	(*IssueClientCertificateResponse)(nil), // 28: argon.v1.IssueClientCertificateResponse
-	(*ListClientsRequest)(nil),             // 29: argon.v1.ListClientsRequest
-	(*ListClientsResponse)(nil),            // 30: argon.v1.ListClientsResponse
-	(*RevokeClientRequest)(nil),            // 31: argon.v1.RevokeClientRequest
-	(*RevokeClientResponse)(nil),           // 32: argon.v1.RevokeClientResponse
-	(*ShowBalanceRequest)(nil),             // 33: argon.v1.ShowBalanceRequest
-	(*ShowBalanceResponse)(nil),            // 34: argon.v1.ShowBalanceResponse
-	(*BalanceServer)(nil),                  // 35: argon.v1.BalanceServer
-	(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
-	(*RunBalanceRequest)(nil),              // 37: argon.v1.RunBalanceRequest
-	(*RunBalanceResponse)(nil),             // 38: argon.v1.RunBalanceResponse
-	(*CheckUpgradeRequest)(nil),            // 39: argon.v1.CheckUpgradeRequest
-	(*CheckUpgradeResponse)(nil),           // 40: argon.v1.CheckUpgradeResponse
-	(*SimulateRequest)(nil),                // 41: argon.v1.SimulateRequest
-	(*SimulateResponse)(nil),               // 42: argon.v1.SimulateResponse
-	(*GetSupportBundleRequest)(nil),        // 43: argon.v1.GetSupportBundleRequest
-	(*GetSupportBundleResponse)(nil),       // 44: argon.v1.GetSupportBundleResponse
-	(*CheckUpgradeResponse_Step)(nil),      // 45: argon.v1.CheckUpgradeResponse.Step
-	(*SimulateResponse_Summary)(nil),       // 46: argon.v1.SimulateResponse.Summary
-	(*SimulateResponse_Problem)(nil),       // 47: argon.v1.SimulateResponse.Problem
-	(*Settings)(nil),                       // 48: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 49: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 50: argon.v1.Cluster
-	(*Server)(nil),                         // 51: argon.v1.Server
-	(Role)(0),                              // 52: argon.v1.Role
-	(*ServerView)(nil),                     // 53: argon.v1.ServerView
-	(*durationpb.Duration)(nil),            // 54: google.protobuf.Duration
-	(*Token)(nil),                          // 55: argon.v1.Token
-	(*ClientCertificate)(nil),              // 56: argon.v1.ClientCertificate
-	(Balance)(0),                           // 57: argon.v1.Balance
-	(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
-}
+var (
+	file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+	file_argon_v1_cluster_service_proto_msgTypes  = make([]protoimpl.MessageInfo, 46)
+	file_argon_v1_cluster_service_proto_goTypes   = []any{
+		ClusterState(0),                        // 0: argon.v1.ClusterState
+		SurvivabilityLimit(0),                  // 1: argon.v1.SurvivabilityLimit
+		(*CatalogUsage)(nil),                   // 2: argon.v1.CatalogUsage
+		(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
+		(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
+		(*InitRequest)(nil),                    // 5: argon.v1.InitRequest
+		(*InitResponse)(nil),                   // 6: argon.v1.InitResponse
+		(*JoinRequest)(nil),                    // 7: argon.v1.JoinRequest
+		(*JoinResponse)(nil),                   // 8: argon.v1.JoinResponse
+		(*AdmitRequest)(nil),                   // 9: argon.v1.AdmitRequest
+		(*AdmitResponse)(nil),                  // 10: argon.v1.AdmitResponse
+		(*RenewCertificateRequest)(nil),        // 11: argon.v1.RenewCertificateRequest
+		(*RenewCertificateResponse)(nil),       // 12: argon.v1.RenewCertificateResponse
+		(*RotateCaRequest)(nil),                // 13: argon.v1.RotateCaRequest
+		(*RotateCaResponse)(nil),               // 14: argon.v1.RotateCaResponse
+		(*BackupClusterRequest)(nil),           // 15: argon.v1.BackupClusterRequest
+		(*BackupClusterResponse)(nil),          // 16: argon.v1.BackupClusterResponse
+		(*StatusRequest)(nil),                  // 17: argon.v1.StatusRequest
+		(*StatusResponse)(nil),                 // 18: argon.v1.StatusResponse
+		(*Survivability)(nil),                  // 19: argon.v1.Survivability
+		(*SpareCapacity)(nil),                  // 20: argon.v1.SpareCapacity
+		(*CreateTokenRequest)(nil),             // 21: argon.v1.CreateTokenRequest
+		(*CreateTokenResponse)(nil),            // 22: argon.v1.CreateTokenResponse
+		(*ListTokensRequest)(nil),              // 23: argon.v1.ListTokensRequest
+		(*ListTokensResponse)(nil),             // 24: argon.v1.ListTokensResponse
+		(*DeleteTokenRequest)(nil),             // 25: argon.v1.DeleteTokenRequest
+		(*DeleteTokenResponse)(nil),            // 26: argon.v1.DeleteTokenResponse
+		(*IssueClientCertificateRequest)(nil),  // 27: argon.v1.IssueClientCertificateRequest
+		(*IssueClientCertificateResponse)(nil), // 28: argon.v1.IssueClientCertificateResponse
+		(*ListClientsRequest)(nil),             // 29: argon.v1.ListClientsRequest
+		(*ListClientsResponse)(nil),            // 30: argon.v1.ListClientsResponse
+		(*RevokeClientRequest)(nil),            // 31: argon.v1.RevokeClientRequest
+		(*RevokeClientResponse)(nil),           // 32: argon.v1.RevokeClientResponse
+		(*ShowBalanceRequest)(nil),             // 33: argon.v1.ShowBalanceRequest
+		(*ShowBalanceResponse)(nil),            // 34: argon.v1.ShowBalanceResponse
+		(*BalanceServer)(nil),                  // 35: argon.v1.BalanceServer
+		(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
+		(*RunBalanceRequest)(nil),              // 37: argon.v1.RunBalanceRequest
+		(*RunBalanceResponse)(nil),             // 38: argon.v1.RunBalanceResponse
+		(*CheckUpgradeRequest)(nil),            // 39: argon.v1.CheckUpgradeRequest
+		(*CheckUpgradeResponse)(nil),           // 40: argon.v1.CheckUpgradeResponse
+		(*SimulateRequest)(nil),                // 41: argon.v1.SimulateRequest
+		(*SimulateResponse)(nil),               // 42: argon.v1.SimulateResponse
+		(*GetSupportBundleRequest)(nil),        // 43: argon.v1.GetSupportBundleRequest
+		(*GetSupportBundleResponse)(nil),       // 44: argon.v1.GetSupportBundleResponse
+		(*CheckUpgradeResponse_Step)(nil),      // 45: argon.v1.CheckUpgradeResponse.Step
+		(*SimulateResponse_Summary)(nil),       // 46: argon.v1.SimulateResponse.Summary
+		(*SimulateResponse_Problem)(nil),       // 47: argon.v1.SimulateResponse.Problem
+		(*Settings)(nil),                       // 48: argon.v1.Settings
+		(*fieldmaskpb.FieldMask)(nil),          // 49: google.protobuf.FieldMask
+		(*Cluster)(nil),                        // 50: argon.v1.Cluster
+		(*Server)(nil),                         // 51: argon.v1.Server
+		Role(0),                                // 52: argon.v1.Role
+		(*ServerView)(nil),                     // 53: argon.v1.ServerView
+		(*durationpb.Duration)(nil),            // 54: google.protobuf.Duration
+		(*Token)(nil),                          // 55: argon.v1.Token
+		(*ClientCertificate)(nil),              // 56: argon.v1.ClientCertificate
+		Balance(0),                             // 57: argon.v1.Balance
+		(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
+	}
+)
+
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	48, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
 	49, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask

@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -182,8 +183,8 @@ type WatchEventsRequest struct {
 	Name    string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// Return only events that this server observed or that are about it.
 	Server string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
-	// Resume after the response that had this cursor, on any server. backlog is then not
-	// allowed.
+	// Resume after the response that had this cursor. A cursor is valid on any server. It cannot be
+	// combined with backlog.
 	Cursor string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	// Begin with a response that has a cursor and no event, so that the stream can be
 	// resumed even if it breaks before the first event.
@@ -363,15 +364,18 @@ func file_argon_v1_event_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_event_service_proto_rawDescData
 }
 
-var file_argon_v1_event_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-var file_argon_v1_event_service_proto_goTypes = []any{
-	(*ListEventsRequest)(nil),     // 0: argon.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 1: argon.v1.ListEventsResponse
-	(*WatchEventsRequest)(nil),    // 2: argon.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),   // 3: argon.v1.WatchEventsResponse
-	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
-	(*Event)(nil),                 // 5: argon.v1.Event
-}
+var (
+	file_argon_v1_event_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+	file_argon_v1_event_service_proto_goTypes  = []any{
+		(*ListEventsRequest)(nil),     // 0: argon.v1.ListEventsRequest
+		(*ListEventsResponse)(nil),    // 1: argon.v1.ListEventsResponse
+		(*WatchEventsRequest)(nil),    // 2: argon.v1.WatchEventsRequest
+		(*WatchEventsResponse)(nil),   // 3: argon.v1.WatchEventsResponse
+		(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+		(*Event)(nil),                 // 5: argon.v1.Event
+	}
+)
+
 var file_argon_v1_event_service_proto_depIdxs = []int32{
 	4, // 0: argon.v1.ListEventsRequest.since:type_name -> google.protobuf.Timestamp
 	4, // 1: argon.v1.ListEventsRequest.until:type_name -> google.protobuf.Timestamp

@@ -9,11 +9,12 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -395,7 +396,7 @@ func (*FirewallPeer_Subnet) isFirewallPeer_Kind() {}
 type PortRange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	First uint32                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
-	// 0 means that the range is the single port first.
+	// The last port of the range. 0 means that the range contains only the first port.
 	Last          uint32 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -494,17 +495,20 @@ func file_argon_v1_firewall_proto_rawDescGZIP() []byte {
 	return file_argon_v1_firewall_proto_rawDescData
 }
 
-var file_argon_v1_firewall_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_firewall_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-var file_argon_v1_firewall_proto_goTypes = []any{
-	(FirewallAction)(0),      // 0: argon.v1.FirewallAction
-	(FirewallProtocol)(0),    // 1: argon.v1.FirewallProtocol
-	(*FirewallRule)(nil),     // 2: argon.v1.FirewallRule
-	(*FirewallRuleSpec)(nil), // 3: argon.v1.FirewallRuleSpec
-	(*FirewallPeer)(nil),     // 4: argon.v1.FirewallPeer
-	(*PortRange)(nil),        // 5: argon.v1.PortRange
-	(*Meta)(nil),             // 6: argon.v1.Meta
-}
+var (
+	file_argon_v1_firewall_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+	file_argon_v1_firewall_proto_msgTypes  = make([]protoimpl.MessageInfo, 4)
+	file_argon_v1_firewall_proto_goTypes   = []any{
+		FirewallAction(0),        // 0: argon.v1.FirewallAction
+		FirewallProtocol(0),      // 1: argon.v1.FirewallProtocol
+		(*FirewallRule)(nil),     // 2: argon.v1.FirewallRule
+		(*FirewallRuleSpec)(nil), // 3: argon.v1.FirewallRuleSpec
+		(*FirewallPeer)(nil),     // 4: argon.v1.FirewallPeer
+		(*PortRange)(nil),        // 5: argon.v1.PortRange
+		(*Meta)(nil),             // 6: argon.v1.Meta
+	}
+)
+
 var file_argon_v1_firewall_proto_depIdxs = []int32{
 	6, // 0: argon.v1.FirewallRule.meta:type_name -> argon.v1.Meta
 	3, // 1: argon.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec

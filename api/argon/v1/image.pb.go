@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -218,7 +219,8 @@ type ImageCopy struct {
 	// afterwards.
 	CopiedBytes  uint64 `protobuf:"varint,3,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"`
 	CheckedBytes uint64 `protobuf:"varint,4,opt,name=checked_bytes,json=checkedBytes,proto3" json:"checked_bytes,omitempty"`
-	// The copy is being rebalanced off its server, and is removed once there are enough others.
+	// Rebalancing is moving this copy to another server. The copy is removed once enough other copies
+	// exist.
 	Moving bool `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
 	// When the copy was requested as the replacement for a moving copy.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
@@ -339,15 +341,18 @@ func file_argon_v1_image_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_proto_rawDescData
 }
 
-var file_argon_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
-var file_argon_v1_image_proto_goTypes = []any{
-	(*Image)(nil),                 // 0: argon.v1.Image
-	(*MachineHints)(nil),          // 1: argon.v1.MachineHints
-	(*ImageCopy)(nil),             // 2: argon.v1.ImageCopy
-	(*Meta)(nil),                  // 3: argon.v1.Meta
-	(Firmware)(0),                 // 4: argon.v1.Firmware
-	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
-}
+var (
+	file_argon_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+	file_argon_v1_image_proto_goTypes  = []any{
+		(*Image)(nil),                 // 0: argon.v1.Image
+		(*MachineHints)(nil),          // 1: argon.v1.MachineHints
+		(*ImageCopy)(nil),             // 2: argon.v1.ImageCopy
+		(*Meta)(nil),                  // 3: argon.v1.Meta
+		Firmware(0),                   // 4: argon.v1.Firmware
+		(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+	}
+)
+
 var file_argon_v1_image_proto_depIdxs = []int32{
 	3, // 0: argon.v1.Image.meta:type_name -> argon.v1.Meta
 	2, // 1: argon.v1.Image.copies:type_name -> argon.v1.ImageCopy

@@ -9,13 +9,14 @@
 package argonv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -1069,7 +1070,7 @@ type Machine struct {
 	Assignment *Assignment `protobuf:"bytes,4,opt,name=assignment,proto3" json:"assignment,omitempty"`
 	// The last observed state.
 	Status *MachineStatus `protobuf:"bytes,5,opt,name=status,proto3" json:"status,omitempty"`
-	// The machine that this one was cloned from together with its memory, if any.
+	// The source machine, if this machine was cloned with its memory.
 	ClonedFrom string `protobuf:"bytes,6,opt,name=cloned_from,json=clonedFrom,proto3" json:"cloned_from,omitempty"`
 	// If set, the record is an app instance, which runs as a container on its server. It has the same
 	// placement, resources and lifecycle as a machine.
@@ -1178,8 +1179,8 @@ type InstanceOf struct {
 	Revision uint32 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The server that the instance is bound to. Empty allows any server.
 	ServerId string `protobuf:"bytes,5,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	// For a task of a job: the job run that it belongs to, and how many times it was started in that
-	// run. If run is 0, the instance is not a task and is restarted whenever it exits.
+	// For a task of a job: the job run that the task belongs to, and how many times the task was
+	// started in that run. If run is 0, the instance is not a task and is restarted whenever it exits.
 	Run      uint32 `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
 	Attempts uint32 `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// The result of the task's last attempt. Unset if none has ended.
@@ -1359,8 +1360,8 @@ type MachineSpec struct {
 	// The cloud-init data for the first boot, if any.
 	CloudInit *CloudInit     `protobuf:"bytes,9,opt,name=cloud_init,json=cloudInit,proto3" json:"cloud_init,omitempty"`
 	OnLoss    FailoverPolicy `protobuf:"varint,10,opt,name=on_loss,json=onLoss,proto3,enum=argon.v1.FailoverPolicy" json:"on_loss,omitempty"`
-	// The interval between automatic checkpoints in whole seconds, or 0 for none, and the number of
-	// them to keep. For a new machine, a checkpoints_kept of 0 means 6.
+	// checkpoint_interval is the time between automatic checkpoints in whole seconds; 0 disables them.
+	// checkpoints_kept is the number of automatic checkpoints to keep; for a new machine, 0 means 6.
 	CheckpointInterval *durationpb.Duration `protobuf:"bytes,11,opt,name=checkpoint_interval,json=checkpointInterval,proto3" json:"checkpoint_interval,omitempty"`
 	CheckpointsKept    uint32               `protobuf:"varint,12,opt,name=checkpoints_kept,json=checkpointsKept,proto3" json:"checkpoints_kept,omitempty"`
 	// How long an ACPI shutdown may take before the stop is forced, in whole seconds. For a new
@@ -1902,7 +1903,7 @@ type SecretRef struct {
 	// Set at most one of these. The default is the file /run/secrets/NAME.
 	Variable string `protobuf:"bytes,2,opt,name=variable,proto3" json:"variable,omitempty"`
 	Path     string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
-	// The version of the secret in use. Requests leave it unset. 0 means the version that is current
+	// The version of the secret in use. Leave it unset in requests. 0 means the version that is current
 	// when the machine starts.
 	Version       uint32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2250,10 +2251,11 @@ type NetworkInterface struct {
 	// If empty in a request, a MAC address is generated.
 	Mac string `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
 	// The network that the interface is in. Requests may also give its name. Empty or "user" selects
-	// user-mode networking: the machine reaches what its server reaches, and is reachable only through
-	// published ports.
+	// user-mode networking, in which the machine can reach the same hosts as its server and accepts
+	// connections only on published ports.
 	NetworkId string `protobuf:"bytes,2,opt,name=network_id,json=networkId,proto3" json:"network_id,omitempty"`
-	// The IP addresses, one from each of the network's subnets. Any that a request omits are allocated.
+	// The IP addresses, one from each of the network's subnets. Addresses that a request omits are
+	// allocated automatically.
 	Addresses     []string `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2321,7 +2323,7 @@ type CloudInit struct {
 	SshKeys []string `protobuf:"bytes,3,rep,name=ssh_keys,json=sshKeys,proto3" json:"ssh_keys,omitempty"`
 	// A crypt(3) hash. The API does not return it.
 	PasswordHash string `protobuf:"bytes,4,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
-	// In cloud-init's formats. The API does not return them.
+	// The user data and network configuration, in cloud-init's formats. The API does not return them.
 	UserData      []byte `protobuf:"bytes,5,opt,name=user_data,json=userData,proto3" json:"user_data,omitempty"`
 	NetworkConfig []byte `protobuf:"bytes,6,opt,name=network_config,json=networkConfig,proto3" json:"network_config,omitempty"`
 	// The SHA-256 of user_data and network_config in hex, if they are stored under a separate key. Set
@@ -2512,13 +2514,13 @@ func (x *MachineRun) GetBootOnce() BootFrom {
 	return BootFrom_BOOT_FROM_UNSPECIFIED
 }
 
-// Resume requests that a machine resume from a checkpoint instead of booting. It is consumed just
-// before the guest's vCPUs start.
+// Resume requests that a machine resume from a checkpoint instead of booting. The request is
+// cleared just before the guest's vCPUs start.
 type Resume struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	CheckpointId string                 `protobuf:"bytes,1,opt,name=checkpoint_id,json=checkpointId,proto3" json:"checkpoint_id,omitempty"`
-	// The saved memory is intact, and a rollback of the disks to the checkpoint's snapshots, if any,
-	// has been requested.
+	// The saved memory has been verified. If the checkpoint has disk snapshots, a rollback to them has
+	// also been requested.
 	Verified bool `protobuf:"varint,2,opt,name=verified,proto3" json:"verified,omitempty"`
 	// If the checkpoint is unusable, boot the machine instead of stopping it.
 	BootOnFailure bool `protobuf:"varint,3,opt,name=boot_on_failure,json=bootOnFailure,proto3" json:"boot_on_failure,omitempty"`
@@ -2594,7 +2596,8 @@ type Assignment struct {
 	ServerId string `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// Increases with each assignment, so that an agent can recognize a stale decision.
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The highest epoch allocated, if it is above epoch because a failed migration used one.
+	// The highest epoch ever allocated. It is set when a failed migration has used up an epoch above
+	// the current one.
 	LastEpoch uint64 `protobuf:"varint,3,opt,name=last_epoch,json=lastEpoch,proto3" json:"last_epoch,omitempty"`
 	// A request to leave the server, if any.
 	Move *Move `protobuf:"bytes,4,opt,name=move,proto3" json:"move,omitempty"`
@@ -2602,8 +2605,8 @@ type Assignment struct {
 	Migration *Migration `protobuf:"bytes,5,opt,name=migration,proto3" json:"migration,omitempty"`
 	// The result of the last migration.
 	LastMigration *MigrationReport `protobuf:"bytes,6,opt,name=last_migration,json=lastMigration,proto3" json:"last_migration,omitempty"`
-	// The hardware of the most recently started guest, which differs from the spec in changes that wait
-	// for the next start. Unset if the machine was never started.
+	// The hardware of the most recently started guest. It differs from the spec while changes are
+	// pending until the next start. Unset if the machine was never started.
 	ActiveHardware *Hardware `protobuf:"bytes,7,opt,name=active_hardware,json=activeHardware,proto3" json:"active_hardware,omitempty"`
 	// For a machine that is not running, the server that it last ran on. That server keeps its last
 	// console output.
@@ -2714,12 +2717,14 @@ type Hardware struct {
 	MemoryBytes uint64                 `protobuf:"varint,2,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The guest has a cloud-init seed disk.
 	Seed bool `protobuf:"varint,3,opt,name=seed,proto3" json:"seed,omitempty"`
-	// The disks and NICs with their bus slots. A copy of the guest needs each device in the same slot.
-	// If disks is empty, the machine's disks and NICs occupy consecutive slots.
+	// The disks and NICs with their bus slots. A guest that continues from this guest's memory needs
+	// each device in the same slot. If disks is empty, the machine's disks and NICs occupy consecutive
+	// slots.
 	Disks    []*Device `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	Networks []*Device `protobuf:"bytes,5,rep,name=networks,proto3" json:"networks,omitempty"`
 	// The feature level of the vCPUs. It is unspecified if the guest is emulated, or if an older server
-	// started it with the "host" model, in which case cpu_name is the name of that server's CPU.
+	// started the guest with the "host" CPU model. In the latter case, cpu_name is the name of that
+	// server's CPU.
 	CpuLevel CpuLevel `protobuf:"varint,6,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	CpuName  string   `protobuf:"bytes,7,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
 	// The vCPU model (Settings.cpu_model).
@@ -2925,12 +2930,13 @@ func (x *Device) GetSlot() uint32 {
 type Move struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	FromServerId string                 `protobuf:"bytes,1,opt,name=from_server_id,json=fromServerId,proto3" json:"from_server_id,omitempty"`
-	// The epoch to end. A later epoch means that the machine has moved.
+	// The assignment epoch that the move ends. If the assignment has a later epoch, the machine has
+	// already moved.
 	Epoch uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// The move is a requested restart, so the machine may start on the same server.
 	Restart bool `protobuf:"varint,4,opt,name=restart,proto3" json:"restart,omitempty"`
-	// The higher-priority machine that takes this one's capacity, if any.
+	// The higher-priority machine that preempts this machine, if any.
 	PreemptedBy   string `protobuf:"bytes,5,opt,name=preempted_by,json=preemptedBy,proto3" json:"preempted_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3001,15 +3007,15 @@ func (x *Move) GetPreemptedBy() string {
 	return ""
 }
 
-// Migration requests a live migration to another server. The machine belongs to the assignment's
-// server_id and epoch until a single update of the record switches to the target's server and epoch
-// and removes the Migration. Removing it before then aborts the migration.
+// Migration requests a live migration to another server. The source server owns the machine until
+// the handover, a single update of the record that switches the assignment to the target's server
+// and epoch and removes the Migration. Removing the Migration before the handover aborts it.
 type Migration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A ULID, which is never reused.
 	Id         string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	ToServerId string `protobuf:"bytes,2,opt,name=to_server_id,json=toServerId,proto3" json:"to_server_id,omitempty"`
-	// The epoch of the guest that waits on the target server.
+	// The assignment epoch of the incoming guest on the target server.
 	Epoch uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Phase MigrationPhase         `protobuf:"varint,4,opt,name=phase,proto3,enum=argon.v1.MigrationPhase" json:"phase,omitempty"`
 	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
@@ -3215,8 +3221,8 @@ type MigrationReport struct {
 	Resumed *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=resumed,proto3" json:"resumed,omitempty"`
 	// The migration was canceled on request.
 	Cancelled bool `protobuf:"varint,11,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
-	// The start time of the source server's drain when the migration ended. It distinguishes one drain
-	// from the next.
+	// The start time of the drain that was active on the source server when the migration ended. It
+	// identifies the drain during which the migration was attempted.
 	DrainSince    *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=drain_since,json=drainSince,proto3" json:"drain_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3971,59 +3977,62 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
-var file_argon_v1_machine_proto_goTypes = []any{
-	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
-	(VideoModel)(0),               // 1: argon.v1.VideoModel
-	(Keyboard)(0),                 // 2: argon.v1.Keyboard
-	(Tpm)(0),                      // 3: argon.v1.Tpm
-	(SecureBoot)(0),               // 4: argon.v1.SecureBoot
-	(Iothreads)(0),                // 5: argon.v1.Iothreads
-	(Chipset)(0),                  // 6: argon.v1.Chipset
-	(DiskBus)(0),                  // 7: argon.v1.DiskBus
-	(NicModel)(0),                 // 8: argon.v1.NicModel
-	(Pointer)(0),                  // 9: argon.v1.Pointer
-	(Clock)(0),                    // 10: argon.v1.Clock
-	(BootFrom)(0),                 // 11: argon.v1.BootFrom
-	(Priority)(0),                 // 12: argon.v1.Priority
-	(RebalancePolicy)(0),          // 13: argon.v1.RebalancePolicy
-	(Firmware)(0),                 // 14: argon.v1.Firmware
-	(FailoverPolicy)(0),           // 15: argon.v1.FailoverPolicy
-	(DesiredState)(0),             // 16: argon.v1.DesiredState
-	(MigrationPhase)(0),           // 17: argon.v1.MigrationPhase
-	(MachineState)(0),             // 18: argon.v1.MachineState
-	(*Machine)(nil),               // 19: argon.v1.Machine
-	(*InstanceOf)(nil),            // 20: argon.v1.InstanceOf
-	(*TaskResult)(nil),            // 21: argon.v1.TaskResult
-	(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
-	(*Model)(nil),                 // 23: argon.v1.Model
-	(*Container)(nil),             // 24: argon.v1.Container
-	(*SecretRef)(nil),             // 25: argon.v1.SecretRef
-	(*Mount)(nil),                 // 26: argon.v1.Mount
-	(*HealthCheck)(nil),           // 27: argon.v1.HealthCheck
-	(*Limits)(nil),                // 28: argon.v1.Limits
-	(*PublishedPort)(nil),         // 29: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 30: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 31: argon.v1.CloudInit
-	(*MachineRun)(nil),            // 32: argon.v1.MachineRun
-	(*Resume)(nil),                // 33: argon.v1.Resume
-	(*Assignment)(nil),            // 34: argon.v1.Assignment
-	(*Hardware)(nil),              // 35: argon.v1.Hardware
-	(*Device)(nil),                // 36: argon.v1.Device
-	(*Move)(nil),                  // 37: argon.v1.Move
-	(*Migration)(nil),             // 38: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 39: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 40: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 41: argon.v1.MachineStatus
-	(*DiskSize)(nil),              // 42: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 43: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 44: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
-	(Acceleration)(0),             // 46: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
-	(CpuLevel)(0),                 // 48: argon.v1.CpuLevel
-}
+var (
+	file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
+	file_argon_v1_machine_proto_msgTypes  = make([]protoimpl.MessageInfo, 25)
+	file_argon_v1_machine_proto_goTypes   = []any{
+		WorkloadKind(0),               // 0: argon.v1.WorkloadKind
+		VideoModel(0),                 // 1: argon.v1.VideoModel
+		Keyboard(0),                   // 2: argon.v1.Keyboard
+		Tpm(0),                        // 3: argon.v1.Tpm
+		SecureBoot(0),                 // 4: argon.v1.SecureBoot
+		Iothreads(0),                  // 5: argon.v1.Iothreads
+		Chipset(0),                    // 6: argon.v1.Chipset
+		DiskBus(0),                    // 7: argon.v1.DiskBus
+		NicModel(0),                   // 8: argon.v1.NicModel
+		Pointer(0),                    // 9: argon.v1.Pointer
+		Clock(0),                      // 10: argon.v1.Clock
+		BootFrom(0),                   // 11: argon.v1.BootFrom
+		Priority(0),                   // 12: argon.v1.Priority
+		RebalancePolicy(0),            // 13: argon.v1.RebalancePolicy
+		Firmware(0),                   // 14: argon.v1.Firmware
+		FailoverPolicy(0),             // 15: argon.v1.FailoverPolicy
+		DesiredState(0),               // 16: argon.v1.DesiredState
+		MigrationPhase(0),             // 17: argon.v1.MigrationPhase
+		MachineState(0),               // 18: argon.v1.MachineState
+		(*Machine)(nil),               // 19: argon.v1.Machine
+		(*InstanceOf)(nil),            // 20: argon.v1.InstanceOf
+		(*TaskResult)(nil),            // 21: argon.v1.TaskResult
+		(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
+		(*Model)(nil),                 // 23: argon.v1.Model
+		(*Container)(nil),             // 24: argon.v1.Container
+		(*SecretRef)(nil),             // 25: argon.v1.SecretRef
+		(*Mount)(nil),                 // 26: argon.v1.Mount
+		(*HealthCheck)(nil),           // 27: argon.v1.HealthCheck
+		(*Limits)(nil),                // 28: argon.v1.Limits
+		(*PublishedPort)(nil),         // 29: argon.v1.PublishedPort
+		(*NetworkInterface)(nil),      // 30: argon.v1.NetworkInterface
+		(*CloudInit)(nil),             // 31: argon.v1.CloudInit
+		(*MachineRun)(nil),            // 32: argon.v1.MachineRun
+		(*Resume)(nil),                // 33: argon.v1.Resume
+		(*Assignment)(nil),            // 34: argon.v1.Assignment
+		(*Hardware)(nil),              // 35: argon.v1.Hardware
+		(*Device)(nil),                // 36: argon.v1.Device
+		(*Move)(nil),                  // 37: argon.v1.Move
+		(*Migration)(nil),             // 38: argon.v1.Migration
+		(*MigrationProgress)(nil),     // 39: argon.v1.MigrationProgress
+		(*MigrationReport)(nil),       // 40: argon.v1.MigrationReport
+		(*MachineStatus)(nil),         // 41: argon.v1.MachineStatus
+		(*DiskSize)(nil),              // 42: argon.v1.DiskSize
+		(*GuestInfo)(nil),             // 43: argon.v1.GuestInfo
+		(*Meta)(nil),                  // 44: argon.v1.Meta
+		(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
+		Acceleration(0),               // 46: argon.v1.Acceleration
+		(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
+		CpuLevel(0),                   // 48: argon.v1.CpuLevel
+	}
+)
+
 var file_argon_v1_machine_proto_depIdxs = []int32{
 	44, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	22, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec

@@ -9,11 +9,12 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -247,7 +248,7 @@ func (x *Overlay) GetEncrypted() bool {
 }
 
 // Bridged is a physical network that the servers are connected to. Its machines are hosts on that
-// network, like the servers, and get their addresses from the network's own mechanism or from
+// network, like the servers. Their addresses are assigned either by the existing network or by
 // Argon.
 type Bridged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -261,8 +262,8 @@ type Bridged struct {
 	Range string `protobuf:"bytes,3,opt,name=range,proto3" json:"range,omitempty"`
 	// The address of the network's router. If empty, machines get no default route.
 	Gateway string `protobuf:"bytes,4,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	// The bridge field names a NIC. Each server with that NIC creates a bridge, which takes over the
-	// NIC's addresses. Without this field, a NIC name is rejected.
+	// If true, the bridge field names a NIC instead of a bridge. Each server with that NIC creates a
+	// bridge, which takes over the NIC's addresses. If false, a NIC name is rejected.
 	Nic bool `protobuf:"varint,5,opt,name=nic,proto3" json:"nic,omitempty"`
 	// The VLAN ID on the bridge or NIC, or 0 for none.
 	Vlan uint32 `protobuf:"varint,6,opt,name=vlan,proto3" json:"vlan,omitempty"`
@@ -482,15 +483,18 @@ func file_argon_v1_network_proto_rawDescGZIP() []byte {
 	return file_argon_v1_network_proto_rawDescData
 }
 
-var file_argon_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
-var file_argon_v1_network_proto_goTypes = []any{
-	(*Network)(nil),     // 0: argon.v1.Network
-	(*NetworkSpec)(nil), // 1: argon.v1.NetworkSpec
-	(*Overlay)(nil),     // 2: argon.v1.Overlay
-	(*Bridged)(nil),     // 3: argon.v1.Bridged
-	(*BgpPeer)(nil),     // 4: argon.v1.BgpPeer
-	(*Meta)(nil),        // 5: argon.v1.Meta
-}
+var (
+	file_argon_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+	file_argon_v1_network_proto_goTypes  = []any{
+		(*Network)(nil),     // 0: argon.v1.Network
+		(*NetworkSpec)(nil), // 1: argon.v1.NetworkSpec
+		(*Overlay)(nil),     // 2: argon.v1.Overlay
+		(*Bridged)(nil),     // 3: argon.v1.Bridged
+		(*BgpPeer)(nil),     // 4: argon.v1.BgpPeer
+		(*Meta)(nil),        // 5: argon.v1.Meta
+	}
+)
+
 var file_argon_v1_network_proto_depIdxs = []int32{
 	5, // 0: argon.v1.Network.meta:type_name -> argon.v1.Meta
 	1, // 1: argon.v1.Network.spec:type_name -> argon.v1.NetworkSpec

@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 )
 
 const (
@@ -32,7 +33,8 @@ type NetworkView struct {
 	// The names of the servers that have no bridge for the network and therefore run none of its
 	// machines.
 	UnavailableServers []string `protobuf:"bytes,3,rep,name=unavailable_servers,json=unavailableServers,proto3" json:"unavailable_servers,omitempty"`
-	// The reason for each such server that reports one: its name and one line.
+	// Why the network is unavailable: one line, with the server's name, for each server in
+	// unavailable_servers that reports a reason.
 	Problems []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Security risks of the network's configuration, one line each.
 	Warnings      []string `protobuf:"bytes,70,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -178,7 +180,7 @@ func (x *NetworkMember) GetServer() string {
 type CreateNetworkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If it has no subnets, a free one is chosen.
+	// If the spec has no subnets, a free subnet is chosen.
 	Spec          *NetworkSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -912,26 +914,29 @@ func file_argon_v1_network_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_network_service_proto_rawDescData
 }
 
-var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
-var file_argon_v1_network_service_proto_goTypes = []any{
-	(*NetworkView)(nil),           // 0: argon.v1.NetworkView
-	(*NetworkMember)(nil),         // 1: argon.v1.NetworkMember
-	(*CreateNetworkRequest)(nil),  // 2: argon.v1.CreateNetworkRequest
-	(*CreateNetworkResponse)(nil), // 3: argon.v1.CreateNetworkResponse
-	(*ListNetworksRequest)(nil),   // 4: argon.v1.ListNetworksRequest
-	(*ListNetworksResponse)(nil),  // 5: argon.v1.ListNetworksResponse
-	(*GetNetworkRequest)(nil),     // 6: argon.v1.GetNetworkRequest
-	(*GetNetworkResponse)(nil),    // 7: argon.v1.GetNetworkResponse
-	(*SetNetworkRequest)(nil),     // 8: argon.v1.SetNetworkRequest
-	(*SetNetworkResponse)(nil),    // 9: argon.v1.SetNetworkResponse
-	(*RemoveNetworkRequest)(nil),  // 10: argon.v1.RemoveNetworkRequest
-	(*RemoveNetworkResponse)(nil), // 11: argon.v1.RemoveNetworkResponse
-	(*TraceNetworkRequest)(nil),   // 12: argon.v1.TraceNetworkRequest
-	(*TraceNetworkResponse)(nil),  // 13: argon.v1.TraceNetworkResponse
-	(*Network)(nil),               // 14: argon.v1.Network
-	(*NetworkSpec)(nil),           // 15: argon.v1.NetworkSpec
-	(*fieldmaskpb.FieldMask)(nil), // 16: google.protobuf.FieldMask
-}
+var (
+	file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+	file_argon_v1_network_service_proto_goTypes  = []any{
+		(*NetworkView)(nil),           // 0: argon.v1.NetworkView
+		(*NetworkMember)(nil),         // 1: argon.v1.NetworkMember
+		(*CreateNetworkRequest)(nil),  // 2: argon.v1.CreateNetworkRequest
+		(*CreateNetworkResponse)(nil), // 3: argon.v1.CreateNetworkResponse
+		(*ListNetworksRequest)(nil),   // 4: argon.v1.ListNetworksRequest
+		(*ListNetworksResponse)(nil),  // 5: argon.v1.ListNetworksResponse
+		(*GetNetworkRequest)(nil),     // 6: argon.v1.GetNetworkRequest
+		(*GetNetworkResponse)(nil),    // 7: argon.v1.GetNetworkResponse
+		(*SetNetworkRequest)(nil),     // 8: argon.v1.SetNetworkRequest
+		(*SetNetworkResponse)(nil),    // 9: argon.v1.SetNetworkResponse
+		(*RemoveNetworkRequest)(nil),  // 10: argon.v1.RemoveNetworkRequest
+		(*RemoveNetworkResponse)(nil), // 11: argon.v1.RemoveNetworkResponse
+		(*TraceNetworkRequest)(nil),   // 12: argon.v1.TraceNetworkRequest
+		(*TraceNetworkResponse)(nil),  // 13: argon.v1.TraceNetworkResponse
+		(*Network)(nil),               // 14: argon.v1.Network
+		(*NetworkSpec)(nil),           // 15: argon.v1.NetworkSpec
+		(*fieldmaskpb.FieldMask)(nil), // 16: google.protobuf.FieldMask
+	}
+)
+
 var file_argon_v1_network_service_proto_depIdxs = []int32{
 	14, // 0: argon.v1.NetworkView.network:type_name -> argon.v1.Network
 	15, // 1: argon.v1.CreateNetworkRequest.spec:type_name -> argon.v1.NetworkSpec

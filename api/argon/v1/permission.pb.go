@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 )
 
 const (
@@ -157,14 +158,15 @@ func (Audience) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_permission_proto_rawDescGZIP(), []int{1}
 }
 
-// ConfinedAccess specifies whether a confined server may call an RPC. Among the calls that it
-// forwards for users, only those with VERB_READ are ever allowed.
+// ConfinedAccess specifies whether a confined server may call an RPC. A call that a confined server
+// forwards for a user is allowed only if its verb is VERB_READ.
 type ConfinedAccess int32
 
 const (
 	// Denied.
 	ConfinedAccess_CONFINED_ACCESS_UNSPECIFIED ConfinedAccess = 0
-	// Allowed. The handler limits the request and the response to the caller's share.
+	// Allowed. The handler restricts the request and the response to the records that are relevant to
+	// the calling server.
 	ConfinedAccess_CONFINED_ACCESS_FILTERED ConfinedAccess = 1
 	// Allowed if the machine, volume or image in the request is assigned to the caller.
 	ConfinedAccess_CONFINED_ACCESS_ASSIGNED ConfinedAccess = 2
@@ -219,8 +221,8 @@ type Permission struct {
 	Resource string   `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	Verb     Verb     `protobuf:"varint,2,opt,name=verb,proto3,enum=argon.v1.Verb" json:"verb,omitempty"`
 	Audience Audience `protobuf:"varint,3,opt,name=audience,proto3,enum=argon.v1.Audience" json:"audience,omitempty"`
-	// What a confined (non-voting) server may do, on its own behalf or when it forwards a
-	// call. Unset: nothing.
+	// The access that a confined (non-voting) server has, on its own behalf or when it forwards a call.
+	// If unset, confined servers are denied.
 	Confined ConfinedAccess `protobuf:"varint,4,opt,name=confined,proto3,enum=argon.v1.ConfinedAccess" json:"confined,omitempty"`
 	// The string field of the (first) request message that identifies the object.
 	// Required with CONFINED_ACCESS_ASSIGNED.
@@ -403,15 +405,18 @@ func file_argon_v1_permission_proto_rawDescGZIP() []byte {
 	return file_argon_v1_permission_proto_rawDescData
 }
 
-var file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_permission_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
-var file_argon_v1_permission_proto_goTypes = []any{
-	(Verb)(0),                          // 0: argon.v1.Verb
-	(Audience)(0),                      // 1: argon.v1.Audience
-	(ConfinedAccess)(0),                // 2: argon.v1.ConfinedAccess
-	(*Permission)(nil),                 // 3: argon.v1.Permission
-	(*descriptorpb.MethodOptions)(nil), // 4: google.protobuf.MethodOptions
-}
+var (
+	file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+	file_argon_v1_permission_proto_msgTypes  = make([]protoimpl.MessageInfo, 1)
+	file_argon_v1_permission_proto_goTypes   = []any{
+		Verb(0),                            // 0: argon.v1.Verb
+		Audience(0),                        // 1: argon.v1.Audience
+		ConfinedAccess(0),                  // 2: argon.v1.ConfinedAccess
+		(*Permission)(nil),                 // 3: argon.v1.Permission
+		(*descriptorpb.MethodOptions)(nil), // 4: google.protobuf.MethodOptions
+	}
+)
+
 var file_argon_v1_permission_proto_depIdxs = []int32{
 	0, // 0: argon.v1.Permission.verb:type_name -> argon.v1.Verb
 	1, // 1: argon.v1.Permission.audience:type_name -> argon.v1.Audience

@@ -9,11 +9,12 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -443,9 +444,9 @@ func (x *PruneStep) GetVolumes() []string {
 type PlanApplyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Files []*ManifestFile        `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
-	// If not empty, the plan also removes the resources that have all of these labels, are in no
-	// document, and are not used by a document or a remaining resource. The plan fails with
-	// ERROR_REASON_PROTECTED if one of them has deletion protection.
+	// If not empty, the plan also prunes resources. A resource is pruned if it has all of these labels,
+	// is not declared in any document, and is not used by a document or a remaining resource. The plan
+	// fails with ERROR_REASON_PROTECTED if such a resource has deletion protection.
 	PruneSelector map[string]string `protobuf:"bytes,2,rep,name=prune_selector,json=pruneSelector,proto3" json:"prune_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -898,8 +899,8 @@ type ListResourcesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The kind to list. Empty lists all kinds.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// The name of one resource, which must exist. It requires a kind. Without a name, the volumes
-	// that the document of a machine describes, such as its boot disk, are omitted.
+	// The name of one resource, which must exist. It requires a kind. Without a name, the list omits
+	// volumes that are already part of a machine's document, such as boot disks.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// List only the resources that have all of these labels.
 	Selector map[string]string `protobuf:"bytes,3,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -1232,31 +1233,34 @@ func file_argon_v1_resource_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_resource_service_proto_rawDescData
 }
 
-var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
-var file_argon_v1_resource_service_proto_goTypes = []any{
-	(*ManifestFile)(nil),           // 0: argon.v1.ManifestFile
-	(*ResourceRef)(nil),            // 1: argon.v1.ResourceRef
-	(*ApplyStep)(nil),              // 2: argon.v1.ApplyStep
-	(*FieldChange)(nil),            // 3: argon.v1.FieldChange
-	(*StepImage)(nil),              // 4: argon.v1.StepImage
-	(*PruneStep)(nil),              // 5: argon.v1.PruneStep
-	(*PlanApplyRequest)(nil),       // 6: argon.v1.PlanApplyRequest
-	(*PlanApplyResponse)(nil),      // 7: argon.v1.PlanApplyResponse
-	(*ApplyRequest)(nil),           // 8: argon.v1.ApplyRequest
-	(*ApplyResponse)(nil),          // 9: argon.v1.ApplyResponse
-	(*PruneRequest)(nil),           // 10: argon.v1.PruneRequest
-	(*PruneResponse)(nil),          // 11: argon.v1.PruneResponse
-	(*Resource)(nil),               // 12: argon.v1.Resource
-	(*ListResourcesRequest)(nil),   // 13: argon.v1.ListResourcesRequest
-	(*ListResourcesResponse)(nil),  // 14: argon.v1.ListResourcesResponse
-	(*WatchResourcesRequest)(nil),  // 15: argon.v1.WatchResourcesRequest
-	(*WatchResourcesResponse)(nil), // 16: argon.v1.WatchResourcesResponse
-	nil,                            // 17: argon.v1.PlanApplyRequest.PruneSelectorEntry
-	nil,                            // 18: argon.v1.PruneRequest.SelectorEntry
-	nil,                            // 19: argon.v1.Resource.LabelsEntry
-	nil,                            // 20: argon.v1.ListResourcesRequest.SelectorEntry
-	(*AppVolume)(nil),              // 21: argon.v1.AppVolume
-}
+var (
+	file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+	file_argon_v1_resource_service_proto_goTypes  = []any{
+		(*ManifestFile)(nil),           // 0: argon.v1.ManifestFile
+		(*ResourceRef)(nil),            // 1: argon.v1.ResourceRef
+		(*ApplyStep)(nil),              // 2: argon.v1.ApplyStep
+		(*FieldChange)(nil),            // 3: argon.v1.FieldChange
+		(*StepImage)(nil),              // 4: argon.v1.StepImage
+		(*PruneStep)(nil),              // 5: argon.v1.PruneStep
+		(*PlanApplyRequest)(nil),       // 6: argon.v1.PlanApplyRequest
+		(*PlanApplyResponse)(nil),      // 7: argon.v1.PlanApplyResponse
+		(*ApplyRequest)(nil),           // 8: argon.v1.ApplyRequest
+		(*ApplyResponse)(nil),          // 9: argon.v1.ApplyResponse
+		(*PruneRequest)(nil),           // 10: argon.v1.PruneRequest
+		(*PruneResponse)(nil),          // 11: argon.v1.PruneResponse
+		(*Resource)(nil),               // 12: argon.v1.Resource
+		(*ListResourcesRequest)(nil),   // 13: argon.v1.ListResourcesRequest
+		(*ListResourcesResponse)(nil),  // 14: argon.v1.ListResourcesResponse
+		(*WatchResourcesRequest)(nil),  // 15: argon.v1.WatchResourcesRequest
+		(*WatchResourcesResponse)(nil), // 16: argon.v1.WatchResourcesResponse
+		nil,                            // 17: argon.v1.PlanApplyRequest.PruneSelectorEntry
+		nil,                            // 18: argon.v1.PruneRequest.SelectorEntry
+		nil,                            // 19: argon.v1.Resource.LabelsEntry
+		nil,                            // 20: argon.v1.ListResourcesRequest.SelectorEntry
+		(*AppVolume)(nil),              // 21: argon.v1.AppVolume
+	}
+)
+
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	1,  // 0: argon.v1.ApplyStep.resource:type_name -> argon.v1.ResourceRef
 	3,  // 1: argon.v1.ApplyStep.changes:type_name -> argon.v1.FieldChange

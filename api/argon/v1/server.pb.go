@@ -9,13 +9,14 @@
 package argonv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -339,7 +340,8 @@ type Server struct {
 	// The serial number of the certificate that the server joined with, which is used to reject a
 	// removed server. Renewed certificates refer to it.
 	CertificateSerial string `protobuf:"bytes,15,opt,name=certificate_serial,json=certificateSerial,proto3" json:"certificate_serial,omitempty"`
-	// How guests on the server are terminated and limited, and which user they run as, one line each.
+	// One-line descriptions of the host's guest isolation. containment is how guests are terminated and
+	// their resources limited, and confinement is the user that they run as.
 	Containment string `protobuf:"bytes,16,opt,name=containment,proto3" json:"containment,omitempty"`
 	Confinement string `protobuf:"bytes,17,opt,name=confinement,proto3" json:"confinement,omitempty"`
 	// If unset, the server accepts machines and replicas normally.
@@ -369,15 +371,15 @@ type Server struct {
 	// The address of the data port on a dedicated link. Other servers use the main address if this is
 	// empty or does not respond.
 	DataAddress string `protobuf:"bytes,36,opt,name=data_address,json=dataAddress,proto3" json:"data_address,omitempty"`
-	// All host addresses that others may reach, with prefix lengths, such as "192.0.2.11/24". They
-	// cannot be assigned to anything else.
+	// All addresses of the host that other hosts may reach, with prefix lengths, such as
+	// "192.0.2.11/24". The cluster does not assign these addresses to anything else.
 	HostAddresses []string `protobuf:"bytes,37,rep,name=host_addresses,json=hostAddresses,proto3" json:"host_addresses,omitempty"`
 	// The newest secret encryption key that the server has fetched. A confined server fetches none.
 	SecretKeyId string `protobuf:"bytes,50,opt,name=secret_key_id,json=secretKeyId,proto3" json:"secret_key_id,omitempty"`
 	// The utilization of all CPUs over the last few minutes, in percent.
 	BusyPercent uint32 `protobuf:"varint,42,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
-	// The CAs that the server trusts, current one first, and the CA that signed its certificate. Each
-	// is a prefix of the hex SHA-256 of the PEM certificate.
+	// The CAs that the server trusts, current CA first, and the CA that signed the server's
+	// certificate. Each CA is identified by a prefix of the hex SHA-256 of its PEM certificate.
 	TrustedCas []string `protobuf:"bytes,52,rep,name=trusted_cas,json=trustedCas,proto3" json:"trusted_cas,omitempty"`
 	IssuingCa  string   `protobuf:"bytes,53,opt,name=issuing_ca,json=issuingCa,proto3" json:"issuing_ca,omitempty"`
 	// The highest level that the server's CPUs support, and their model name.
@@ -695,7 +697,7 @@ type HostNic struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The server's own address is on this NIC or on the bridge created for it.
 	Own bool `protobuf:"varint,2,opt,name=own,proto3" json:"own,omitempty"`
-	// A one-line reason why the NIC is not in the bridge that it should be in.
+	// A one-line reason why the NIC is not attached to the bridge that is configured for it.
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -822,7 +824,8 @@ type Disk struct {
 	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	// An operator-defined class that volumes can request.
 	Class string `protobuf:"bytes,5,opt,name=class,proto3" json:"class,omitempty"`
-	// The disk is being evacuated. An added disk is then retired.
+	// The disk is being evacuated. A disk other than the main disk is removed from the server
+	// afterwards.
 	Leaving bool `protobuf:"varint,6,opt,name=leaving,proto3" json:"leaving,omitempty"`
 	// Details for locating the physical disk, as far as the kernel reports them: device, model, serial
 	// number and slot.
@@ -1081,7 +1084,7 @@ type Drain struct {
 	// The server is stopping or its host is shutting down. The server sets this itself, and lifts the
 	// drain when it starts again.
 	Leaving bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	// The operator accepts the shutdown risks that waiting cannot remove.
+	// The operator accepts the risks of a shutdown that would remain however long the drain waits.
 	AllowDowntime bool `protobuf:"varint,5,opt,name=allow_downtime,json=allowDowntime,proto3" json:"allow_downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1595,30 +1598,33 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_proto_rawDescData
 }
 
-var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
-var file_argon_v1_server_proto_goTypes = []any{
-	(Capability)(0),               // 0: argon.v1.Capability
-	(Role)(0),                     // 1: argon.v1.Role
-	(VoterRole)(0),                // 2: argon.v1.VoterRole
-	(CpuLevel)(0),                 // 3: argon.v1.CpuLevel
-	(Acceleration)(0),             // 4: argon.v1.Acceleration
-	(*Server)(nil),                // 5: argon.v1.Server
-	(*HostNic)(nil),               // 6: argon.v1.HostNic
-	(*Encryption)(nil),            // 7: argon.v1.Encryption
-	(*Disk)(nil),                  // 8: argon.v1.Disk
-	(*DiskUsage)(nil),             // 9: argon.v1.DiskUsage
-	(*ClosedPort)(nil),            // 10: argon.v1.ClosedPort
-	(*Drain)(nil),                 // 11: argon.v1.Drain
-	(*Lease)(nil),                 // 12: argon.v1.Lease
-	(*Usage)(nil),                 // 13: argon.v1.Usage
-	(*WorkloadUsage)(nil),         // 14: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 15: argon.v1.Meta
-	(*Resources)(nil),             // 16: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 19: argon.v1.ReplicaUsage
-}
+var (
+	file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+	file_argon_v1_server_proto_msgTypes  = make([]protoimpl.MessageInfo, 10)
+	file_argon_v1_server_proto_goTypes   = []any{
+		Capability(0),                 // 0: argon.v1.Capability
+		Role(0),                       // 1: argon.v1.Role
+		VoterRole(0),                  // 2: argon.v1.VoterRole
+		CpuLevel(0),                   // 3: argon.v1.CpuLevel
+		Acceleration(0),               // 4: argon.v1.Acceleration
+		(*Server)(nil),                // 5: argon.v1.Server
+		(*HostNic)(nil),               // 6: argon.v1.HostNic
+		(*Encryption)(nil),            // 7: argon.v1.Encryption
+		(*Disk)(nil),                  // 8: argon.v1.Disk
+		(*DiskUsage)(nil),             // 9: argon.v1.DiskUsage
+		(*ClosedPort)(nil),            // 10: argon.v1.ClosedPort
+		(*Drain)(nil),                 // 11: argon.v1.Drain
+		(*Lease)(nil),                 // 12: argon.v1.Lease
+		(*Usage)(nil),                 // 13: argon.v1.Usage
+		(*WorkloadUsage)(nil),         // 14: argon.v1.WorkloadUsage
+		(*Meta)(nil),                  // 15: argon.v1.Meta
+		(*Resources)(nil),             // 16: argon.v1.Resources
+		(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+		(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+		(*ReplicaUsage)(nil),          // 19: argon.v1.ReplicaUsage
+	}
+)
+
 var file_argon_v1_server_proto_depIdxs = []int32{
 	15, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
 	2,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole

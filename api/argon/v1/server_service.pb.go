@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -108,13 +109,13 @@ type AddDiskResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A one-line description of what was found at the path.
 	Found string `protobuf:"bytes,1,opt,name=found,proto3" json:"found,omitempty"`
-	// The path is a device.
+	// The path is a device, so adding it formats it.
 	Formats bool `protobuf:"varint,2,opt,name=formats,proto3" json:"formats,omitempty"`
 	// The new disk's name; empty after a dry run.
 	Disk string `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
 	// The label found on a disk that Argon has used before. Absent for an empty disk.
 	Label *DiskLabel `protobuf:"bytes,4,opt,name=label,proto3" json:"label,omitempty"`
-	// The replicas found on such a disk.
+	// The replicas found on a disk that Argon has used before.
 	Replicas []*FoundReplica `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// The action taken for each replica, or the planned action in a dry run, one line each.
 	Adoptions []string `protobuf:"bytes,6,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
@@ -498,7 +499,8 @@ type DiskView struct {
 	// Unset if the disk has not been measured.
 	Usage    *DiskUsage `protobuf:"bytes,3,opt,name=usage,proto3" json:"usage,omitempty"`
 	Replicas uint32     `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// The volumes that a failure of the disk would leave with no in-sync replica, and with only one.
+	// The volumes that would have no in-sync replica if the disk failed, and the volumes that would
+	// have only one.
 	VolumesLostOnFailure      []string `protobuf:"bytes,5,rep,name=volumes_lost_on_failure,json=volumesLostOnFailure,proto3" json:"volumes_lost_on_failure,omitempty"`
 	VolumesLeftWithOneReplica []string `protobuf:"bytes,6,rep,name=volumes_left_with_one_replica,json=volumesLeftWithOneReplica,proto3" json:"volumes_left_with_one_replica,omitempty"`
 	unknownFields             protoimpl.UnknownFields
@@ -744,7 +746,7 @@ type DiagnoseResponse struct {
 	// The file that data is appended to. The name may include a directory.
 	File string `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
 	Data []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	// Why the rest of the file is unavailable, if it is.
+	// Why the rest of the file is unavailable. Empty if there was no error.
 	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2330,50 +2332,53 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
-var file_argon_v1_server_service_proto_goTypes = []any{
-	(*AddDiskRequest)(nil),          // 0: argon.v1.AddDiskRequest
-	(*AddDiskResponse)(nil),         // 1: argon.v1.AddDiskResponse
-	(*DiskLabel)(nil),               // 2: argon.v1.DiskLabel
-	(*FoundReplica)(nil),            // 3: argon.v1.FoundReplica
-	(*SetDiskRequest)(nil),          // 4: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),         // 5: argon.v1.SetDiskResponse
-	(*DiskView)(nil),                // 6: argon.v1.DiskView
-	(*FindRouteRequest)(nil),        // 7: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),       // 8: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),         // 9: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),        // 10: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),              // 11: argon.v1.ServerView
-	(*ServerEndpoint)(nil),          // 12: argon.v1.ServerEndpoint
-	(*ReadLogRequest)(nil),          // 13: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),         // 14: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),        // 15: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),   // 16: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil),  // 17: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),       // 18: argon.v1.SetServerResponse
-	(*DiscoverServersRequest)(nil),  // 19: argon.v1.DiscoverServersRequest
-	(*DiscoverServersResponse)(nil), // 20: argon.v1.DiscoverServersResponse
-	(*IntroduceRequest)(nil),        // 21: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),       // 22: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),      // 23: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),     // 24: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),        // 25: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),       // 26: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),     // 27: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),    // 28: argon.v1.RemoveServerResponse
-	(*DrainServerRequest)(nil),      // 29: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),     // 30: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),   // 31: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil),  // 32: argon.v1.ActivateServerResponse
-	nil,                             // 33: argon.v1.SetServerRequest.LabelsEntry
-	(*Disk)(nil),                    // 34: argon.v1.Disk
-	(*DiskUsage)(nil),               // 35: argon.v1.DiskUsage
-	(*Server)(nil),                  // 36: argon.v1.Server
-	(*Resources)(nil),               // 37: argon.v1.Resources
-	(*Usage)(nil),                   // 38: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
-	(Role)(0),                       // 40: argon.v1.Role
-}
+var (
+	file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+	file_argon_v1_server_service_proto_goTypes  = []any{
+		(*AddDiskRequest)(nil),          // 0: argon.v1.AddDiskRequest
+		(*AddDiskResponse)(nil),         // 1: argon.v1.AddDiskResponse
+		(*DiskLabel)(nil),               // 2: argon.v1.DiskLabel
+		(*FoundReplica)(nil),            // 3: argon.v1.FoundReplica
+		(*SetDiskRequest)(nil),          // 4: argon.v1.SetDiskRequest
+		(*SetDiskResponse)(nil),         // 5: argon.v1.SetDiskResponse
+		(*DiskView)(nil),                // 6: argon.v1.DiskView
+		(*FindRouteRequest)(nil),        // 7: argon.v1.FindRouteRequest
+		(*FindRouteResponse)(nil),       // 8: argon.v1.FindRouteResponse
+		(*DiagnoseRequest)(nil),         // 9: argon.v1.DiagnoseRequest
+		(*DiagnoseResponse)(nil),        // 10: argon.v1.DiagnoseResponse
+		(*ServerView)(nil),              // 11: argon.v1.ServerView
+		(*ServerEndpoint)(nil),          // 12: argon.v1.ServerEndpoint
+		(*ReadLogRequest)(nil),          // 13: argon.v1.ReadLogRequest
+		(*ReadLogResponse)(nil),         // 14: argon.v1.ReadLogResponse
+		(*SetServerRequest)(nil),        // 15: argon.v1.SetServerRequest
+		(*SetServerRolesRequest)(nil),   // 16: argon.v1.SetServerRolesRequest
+		(*SetServerRolesResponse)(nil),  // 17: argon.v1.SetServerRolesResponse
+		(*SetServerResponse)(nil),       // 18: argon.v1.SetServerResponse
+		(*DiscoverServersRequest)(nil),  // 19: argon.v1.DiscoverServersRequest
+		(*DiscoverServersResponse)(nil), // 20: argon.v1.DiscoverServersResponse
+		(*IntroduceRequest)(nil),        // 21: argon.v1.IntroduceRequest
+		(*IntroduceResponse)(nil),       // 22: argon.v1.IntroduceResponse
+		(*ListServersRequest)(nil),      // 23: argon.v1.ListServersRequest
+		(*ListServersResponse)(nil),     // 24: argon.v1.ListServersResponse
+		(*GetServerRequest)(nil),        // 25: argon.v1.GetServerRequest
+		(*GetServerResponse)(nil),       // 26: argon.v1.GetServerResponse
+		(*RemoveServerRequest)(nil),     // 27: argon.v1.RemoveServerRequest
+		(*RemoveServerResponse)(nil),    // 28: argon.v1.RemoveServerResponse
+		(*DrainServerRequest)(nil),      // 29: argon.v1.DrainServerRequest
+		(*DrainServerResponse)(nil),     // 30: argon.v1.DrainServerResponse
+		(*ActivateServerRequest)(nil),   // 31: argon.v1.ActivateServerRequest
+		(*ActivateServerResponse)(nil),  // 32: argon.v1.ActivateServerResponse
+		nil,                             // 33: argon.v1.SetServerRequest.LabelsEntry
+		(*Disk)(nil),                    // 34: argon.v1.Disk
+		(*DiskUsage)(nil),               // 35: argon.v1.DiskUsage
+		(*Server)(nil),                  // 36: argon.v1.Server
+		(*Resources)(nil),               // 37: argon.v1.Resources
+		(*Usage)(nil),                   // 38: argon.v1.Usage
+		(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
+		Role(0),                         // 40: argon.v1.Role
+	}
+)
+
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
 	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica

@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -430,14 +431,14 @@ type Volume struct {
 	Epoch uint64 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The primary. Unset if the volume is detached.
 	Attachment *Attachment `protobuf:"bytes,8,opt,name=attachment,proto3" json:"attachment,omitempty"`
-	// The last attachment ended with all replicas equal and flushed.
+	// All replicas were identical and flushed when the last attachment ended.
 	Clean bool `protobuf:"varint,9,opt,name=clean,proto3" json:"clean,omitempty"`
 	// The volume's logical clock (docs/internals/replication.md).
 	Generation uint64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The volume is being deleted and cannot be attached.
 	Removing bool `protobuf:"varint,11,opt,name=removing,proto3" json:"removing,omitempty"`
-	// Every write of an earlier generation is durable on all in-sync replicas. 0 means that nothing is
-	// known.
+	// A generation such that all writes of earlier generations are durable on every in-sync replica. 0
+	// means that no such generation is known.
 	EqualBefore uint64 `protobuf:"varint,12,opt,name=equal_before,json=equalBefore,proto3" json:"equal_before,omitempty"`
 	// The snapshots, oldest first.
 	Snapshots      []*Snapshot `protobuf:"bytes,13,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
@@ -465,8 +466,8 @@ type Volume struct {
 	FloppyBytes uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
 	// Placement constraints. If unset, there are none.
 	Storage *Storage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
-	// Set while an import fills the volume. The controller removes the volume if that daemon exits
-	// first.
+	// The daemon run that is importing data into the volume. The controller removes the volume if that
+	// daemon exits before the import finishes.
 	TemporaryFor  *DaemonRun `protobuf:"bytes,25,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -751,19 +752,19 @@ type Replica struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
 	// Why the replica left the in-sync set.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// For an out-of-sync replica: the volume's equal_before when the replica left the set. Only data
-	// written since then can differ. 0 means that everything can.
+	// For an out-of-sync replica: the value of Volume.equal_before when the replica left the in-sync
+	// set. Only data written since that generation can differ. 0 means that any data can differ.
 	EqualBefore uint64 `protobuf:"varint,7,opt,name=equal_before,json=equalBefore,proto3" json:"equal_before,omitempty"`
-	// For a replica being resynced: the offset that an interrupted resync had reached, in bytes, and
-	// the generation since which the data before that offset can differ. 0 means that there is no
-	// resync to resume.
+	// The progress of an interrupted resync. copied_to is the byte offset that the resync reached.
+	// Below that offset, only data written since generation copied_base can differ. 0 means that there
+	// is no resync to resume.
 	CopiedTo   uint64 `protobuf:"varint,8,opt,name=copied_to,json=copiedTo,proto3" json:"copied_to,omitempty"`
 	CopiedBase uint64 `protobuf:"varint,9,opt,name=copied_base,json=copiedBase,proto3" json:"copied_base,omitempty"`
 	// The replica reads unwritten blocks from the volume's base.
 	Based bool `protobuf:"varint,10,opt,name=based,proto3" json:"based,omitempty"`
-	// For an in-sync replica of an attached volume: asks the primary to remove the replica from the
-	// in-sync set once enough others are in it. A retiring replica does not rejoin the set. Only the
-	// controller sets it.
+	// Asks the primary of an attached volume to remove this in-sync replica from the in-sync set once
+	// the set has enough other replicas. A retiring replica does not rejoin the set. Only the
+	// controller sets this field.
 	Retiring bool `protobuf:"varint,11,opt,name=retiring,proto3" json:"retiring,omitempty"`
 	// The replica is being replaced by one on a less full server. Only the controller sets it.
 	Moving bool `protobuf:"varint,12,opt,name=moving,proto3" json:"moving,omitempty"`
@@ -921,8 +922,8 @@ type Snapshot struct {
 	// volume needs it.
 	Removing    bool                `protobuf:"varint,11,opt,name=removing,proto3" json:"removing,omitempty"`
 	Consistency SnapshotConsistency `protobuf:"varint,12,opt,name=consistency,proto3,enum=argon.v1.SnapshotConsistency" json:"consistency,omitempty"`
-	// Set on a snapshot that a copy, an export or an import needs only while it runs. The controller
-	// removes the snapshot if that daemon exits first.
+	// The daemon run that uses this temporary snapshot for a copy, an export or an import. The
+	// controller removes the snapshot if that daemon exits before the operation finishes.
 	TemporaryFor  *DaemonRun `protobuf:"bytes,13,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1179,7 +1180,8 @@ func (x *Base) GetFlattening() bool {
 // Scrub compares a volume's replicas in the background.
 type Scrub struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The numbers of scrubs requested and finished. A scrub is due while finished is lower.
+	// The numbers of scrubs requested and finished. A scrub is due while finished is less than
+	// requested.
 	Requested uint64 `protobuf:"varint,1,opt,name=requested,proto3" json:"requested,omitempty"`
 	Finished  uint64 `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
 	// The results of the last finished scrub.
@@ -1274,8 +1276,8 @@ type Attachment struct {
 	// A client is connected (`volume connect`, an export or an import). If this is unset and there is
 	// no machine, the volume is attached only for maintenance.
 	Connected bool `protobuf:"varint,4,opt,name=connected,proto3" json:"connected,omitempty"`
-	// For a maintenance attachment: the server that needs the volume for a user. The primary then
-	// detaches.
+	// The server that wants to attach the volume for a user while it is attached only for maintenance.
+	// Setting this field makes the current primary detach.
 	RequestedBy   string `protobuf:"bytes,5,opt,name=requested_by,json=requestedBy,proto3" json:"requested_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1804,32 +1806,35 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_proto_rawDescData
 }
 
-var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
-var file_argon_v1_volume_proto_goTypes = []any{
-	(VolumeTrust)(0),              // 0: argon.v1.VolumeTrust
-	(Medium)(0),                   // 1: argon.v1.Medium
-	(VolumeStore)(0),              // 2: argon.v1.VolumeStore
-	(ReplicaState)(0),             // 3: argon.v1.ReplicaState
-	(SnapshotConsistency)(0),      // 4: argon.v1.SnapshotConsistency
-	(SnapshotState)(0),            // 5: argon.v1.SnapshotState
-	(VolumeCondition)(0),          // 6: argon.v1.VolumeCondition
-	(*Volume)(nil),                // 7: argon.v1.Volume
-	(*Storage)(nil),               // 8: argon.v1.Storage
-	(*Replica)(nil),               // 9: argon.v1.Replica
-	(*Snapshot)(nil),              // 10: argon.v1.Snapshot
-	(*DaemonRun)(nil),             // 11: argon.v1.DaemonRun
-	(*Base)(nil),                  // 12: argon.v1.Base
-	(*Scrub)(nil),                 // 13: argon.v1.Scrub
-	(*Attachment)(nil),            // 14: argon.v1.Attachment
-	(*VolumeStatus)(nil),          // 15: argon.v1.VolumeStatus
-	(*ResyncProgress)(nil),        // 16: argon.v1.ResyncProgress
-	(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
-	nil,                           // 18: argon.v1.Storage.ServerLabelsEntry
-	nil,                           // 19: argon.v1.Snapshot.LabelsEntry
-	(*Meta)(nil),                  // 20: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
-}
+var (
+	file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+	file_argon_v1_volume_proto_msgTypes  = make([]protoimpl.MessageInfo, 13)
+	file_argon_v1_volume_proto_goTypes   = []any{
+		VolumeTrust(0),                // 0: argon.v1.VolumeTrust
+		Medium(0),                     // 1: argon.v1.Medium
+		VolumeStore(0),                // 2: argon.v1.VolumeStore
+		ReplicaState(0),               // 3: argon.v1.ReplicaState
+		SnapshotConsistency(0),        // 4: argon.v1.SnapshotConsistency
+		SnapshotState(0),              // 5: argon.v1.SnapshotState
+		VolumeCondition(0),            // 6: argon.v1.VolumeCondition
+		(*Volume)(nil),                // 7: argon.v1.Volume
+		(*Storage)(nil),               // 8: argon.v1.Storage
+		(*Replica)(nil),               // 9: argon.v1.Replica
+		(*Snapshot)(nil),              // 10: argon.v1.Snapshot
+		(*DaemonRun)(nil),             // 11: argon.v1.DaemonRun
+		(*Base)(nil),                  // 12: argon.v1.Base
+		(*Scrub)(nil),                 // 13: argon.v1.Scrub
+		(*Attachment)(nil),            // 14: argon.v1.Attachment
+		(*VolumeStatus)(nil),          // 15: argon.v1.VolumeStatus
+		(*ResyncProgress)(nil),        // 16: argon.v1.ResyncProgress
+		(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
+		nil,                           // 18: argon.v1.Storage.ServerLabelsEntry
+		nil,                           // 19: argon.v1.Snapshot.LabelsEntry
+		(*Meta)(nil),                  // 20: argon.v1.Meta
+		(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	}
+)
+
 var file_argon_v1_volume_proto_depIdxs = []int32{
 	20, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
 	9,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica

@@ -77,7 +77,7 @@ func nextForResume(m *argonv1.Machine, disks disksSeen) machineStep {
 // from the guest g, which therefore must not be unpaused. That is the case if the guest was saved
 // for a suspend, or if its restore was interrupted. It is not the case for a guest that was fully
 // restored from the requested checkpoint, even if a stale view still shows the resume request.
-func superseded(m *argonv1.Machine, g guestSeen) bool {
+func supersededByCheckpoint(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetRun().GetResume() != nil && g.phase != guestPhase{restored, m.GetRun().GetResume().GetCheckpointId()}
 }
 

@@ -299,7 +299,7 @@ func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint,
 	if err != nil {
 		return nil, err
 	}
-	return epochs, cp.volumes.Instant(ctx, c.GetMeta().GetId(), len(epochs), func(ctx context.Context) error {
+	return epochs, cp.volumes.JoinSnapshot(ctx, c.GetMeta().GetId(), len(epochs), func(ctx context.Context) error {
 		// Pausing a guest flushes its disks. Flushing them beforehand keeps the pause short.
 		if err := cp.volumes.Flush(ctx, record.AsStarted(m).GetSpec().GetVolumeIds()); err != nil {
 			return err

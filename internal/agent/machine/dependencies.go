@@ -61,7 +61,7 @@ type Transport interface {
 type Volumes interface {
 	Disk(volumeID, machineID string) (disk hypervisor.Disk, ready bool, err error)
 	Flush(ctx context.Context, volumeIDs []string) error
-	Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
+	JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
 	AwaitDetached(ctx context.Context, volumeIDs []string) error
 	Connect(ctx context.Context, volumeID string) (*volume.Connection, error)
 }

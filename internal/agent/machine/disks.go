@@ -19,7 +19,7 @@ func (p *Pass) observeDisks(m *argonv1.Machine) disksSeen {
 		seen.sizes = append(seen.sizes, p.plan.State.Volumes.Get(id).GetSizeBytes())
 		seen.ready = seen.ready && disk.WaitReason == ""
 		seen.held, seen.full = seen.held || disk.Held, seen.full || disk.Full
-		seen.waits, seen.over = cmp.Or(seen.waits, disk.WaitReason), cmp.Or(disk.FailReason, seen.over)
+		seen.waitReason, seen.endReason = cmp.Or(seen.waitReason, disk.WaitReason), cmp.Or(disk.FailReason, seen.endReason)
 	}
 	return seen
 }

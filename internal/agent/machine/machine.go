@@ -138,10 +138,10 @@ type disksSeen struct {
 	// ready is set if all attachments are serving I/O.
 	ready bool
 	// endReason explains why an attachment used by the guest has ended, or is empty if none has.
-	over string
+	endReason string
 	// waitReason explains why the attachments are not ready or, if there is a guest, why its I/O is
 	// blocked. It is empty if nothing is waiting.
-	waits string
+	waitReason string
 	// full is set if the wait is for free disk space.
 	full bool
 	// held is set if at least one volume is attached.
@@ -221,7 +221,7 @@ func nextForMachine(m *argonv1.Machine, serverID string, seen machineSeen, allow
 // must not run here is killed before anything else is considered.
 func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
 	current := reconcile.AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == g.epoch
-	awaited := isMigrationTarget(m, serverID, g) && disks.over == ""
+	awaited := isMigrationTarget(m, serverID, g) && disks.endReason == ""
 	switch {
 	case g.exited:
 		return reap
@@ -231,7 +231,7 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 		return announceReady
 	case awaited:
 		return noMachineStep
-	case !current, disks.over != "", g.status.State == hypervisor.ShutDown, superseded(m, g):
+	case !current, disks.endReason != "", g.status.State == hypervisor.ShutDown, supersededByCheckpoint(m, g):
 		return kill
 	case g.isSaving() || record.ToSuspend(m) && !inTransit(g):
 		return noMachineStep // Wait until the save succeeds or fails.

@@ -114,7 +114,7 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 // started. This ensures that the record never shows a finished run as still running, and that a
 // machine that was moved or stopped in the meantime is not started. It also stores the result of
 // the hardware callback as the active hardware, and returns the machine with that hardware applied.
-func (l *launcher) announce(ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
+func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return reconcile.ErrStale

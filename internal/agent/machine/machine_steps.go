@@ -106,7 +106,7 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 	case pressAgain:
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.pressAgain(ctx, g) }
 	case kill:
-		why := seen.disks.over
+		why := seen.disks.endReason
 		if why == "" && g.isHalted(p.plan.Now) {
 			why = processHalted + "; restarting it"
 		}
@@ -171,20 +171,20 @@ func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) ma
 		seen.guests = append(seen.guests, one)
 	}
 	if seen.disks = p.observeDisks(m); p.rc.table.isHandingOver(m.GetMeta().GetId()) {
-		seen.disks = disksSeen{waits: "its volumes are moving to another server"} // The detach is intentional.
+		seen.disks = disksSeen{waitReason: "its volumes are moving to another server"} // The detach is intentional.
 	}
 	seen.disks.pluggable = len(local.guests) > 0 && p.hasPluggableDisk(m)
 	if why := p.missingPrerequisite(m); why != "" && len(local.guests) == 0 {
-		seen.disks.ready, seen.disks.waits = false, cmp.Or(seen.disks.waits, why)
+		seen.disks.ready, seen.disks.waitReason = false, cmp.Or(seen.disks.waitReason, why)
 	}
 	switch {
-	case seen.disks.waits == "" || len(local.guests) == 0:
+	case seen.disks.waitReason == "" || len(local.guests) == 0:
 		local.waitingSince = time.Time{}
 	case local.waitingSince.IsZero():
 		local.waitingSince = p.plan.Now
 	}
 	if len(local.guests) > 0 && !seen.disks.full && p.plan.Now.Sub(local.waitingSince) < diskWaitGrace {
-		seen.disks.waits = ""
+		seen.disks.waitReason = ""
 	}
 	if retryAt, err := p.plan.Failure(key); err != nil {
 		seen.failure, seen.retryAt = err.Error(), retryAt
@@ -290,7 +290,7 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	if err != nil {
 		return err
 	}
-	m, err = rc.launcher.announce(ctx, id, epoch, rc.launcher.hardwareOn(accel))
+	m, err = rc.launcher.recordStarting(ctx, id, epoch, rc.launcher.hardwareOn(accel))
 	if err != nil {
 		return err
 	}

@@ -109,7 +109,7 @@ func TestNextForMachine(t *testing.T) {
 		{name: "machine moved", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: with(func(*guestSeen) {}), want: kill},
 		{name: "old epoch", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch = 2 }), want: kill},
 		{name: "old epoch, exited", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch, g.exited = 2, true }), want: reap},
-		{name: "attachment ended", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{over: "deposed"}}, want: kill},
+		{name: "attachment ended", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{endReason: "deposed"}}, want: kill},
 		{name: "briefly halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(1 - haltTimeout) }), want: noMachineStep},
 		{name: "halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(-haltTimeout) }), want: kill},
 		{name: "halted during handover", machine: placed(wantRunning), seen: with(func(g *guestSeen) {
@@ -243,17 +243,17 @@ func TestObserve(t *testing.T) {
 		{name: "stopping", machine: placed(wantStopped), seen: guest(func(*guestSeen) {}), want: stateStopping},
 		{name: "full", machine: placed(wantRunning), seen: func() machineSeen {
 			s := guest(func(g *guestSeen) { g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk} })
-			s.disks.waits = "volume v is full"
+			s.disks.waitReason = "volume v is full"
 			return s
 		}(), want: statePaused, reason: "volume v is full"},
 		{name: "paused", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk} }), want: statePaused, reason: "io-error"},
 		{name: "disk I/O blocked", machine: placed(wantRunning), seen: func() machineSeen {
 			s := guest(func(*guestSeen) {})
-			s.disks.waits = "volume v waits for replica 2"
+			s.disks.waitReason = "volume v waits for replica 2"
 			return s
 		}(), want: statePaused, reason: "volume v waits for replica 2"},
-		{name: "starting", machine: placed(wantRunning), seen: machineSeen{disks: disksSeen{waits: "volume v is being attached"}}, want: stateStarting, reason: "volume v is being attached"},
-		{name: "reading saved memory", machine: placed(wantRunning), seen: machineSeen{doing: "1 of 2", disks: disksSeen{waits: "volume v is being attached"}}, want: stateStarting, reason: "1 of 2"},
+		{name: "starting", machine: placed(wantRunning), seen: machineSeen{disks: disksSeen{waitReason: "volume v is being attached"}}, want: stateStarting, reason: "volume v is being attached"},
+		{name: "reading saved memory", machine: placed(wantRunning), seen: machineSeen{doing: "1 of 2", disks: disksSeen{waitReason: "volume v is being attached"}}, want: stateStarting, reason: "1 of 2"},
 		{name: "failed", machine: placed(wantRunning), seen: machineSeen{failure: "no QEMU"}, want: stateFailed, reason: "no QEMU"},
 		{name: "no observation without a lease", machine: placed(wantRunning), barred: true},
 		{name: "stopped", machine: placed(wantStopped), want: stateStopped},

@@ -200,7 +200,7 @@ func (mg *migrations) abort(ctx context.Context, m *argonv1.Machine, g *guest, w
 			return fmt.Errorf("cancel outgoing migration: %w", err)
 		}
 	}
-	if err := mg.decline(ctx, m, why); err != nil {
+	if err := mg.recordFailure(ctx, m, why); err != nil {
 		return err
 	}
 	mg.table.update(func() {
@@ -230,7 +230,7 @@ func (g *guest) cancelTransfer(ctx context.Context) error {
 
 // recordFailure removes the migration from the machine's record and stores the reason for its
 // failure.
-func (mg *migrations) decline(ctx context.Context, m *argonv1.Machine, why string) error {
+func (mg *migrations) recordFailure(ctx context.Context, m *argonv1.Machine, why string) error {
 	ctx, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
 	mig := m.GetAssignment().GetMigration()
@@ -336,7 +336,7 @@ func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 	if ctx.Err() != nil || errors.Is(err, reconcile.ErrStale) {
 		return err
 	}
-	return mg.decline(ctx, m, fmt.Sprintf("server %s cannot run the machine: %v", mg.serverName(mg.ServerID), err))
+	return mg.recordFailure(ctx, m, fmt.Sprintf("server %s cannot run the machine: %v", mg.serverName(mg.ServerID), err))
 }
 
 // announceReceiver records that the target guest is waiting, which lets the source start sending.

@@ -24,7 +24,9 @@ func TestWriteCompletesAfterJobCanceled(t *testing.T) {
 		do     func(a *Reconciler, m *argonv1.Machine) error
 		reason string
 	}{
-		"migration declined": {func(a *Reconciler, m *argonv1.Machine) error { return a.migrations.decline(ended, m, "no capacity") }, "machine-migration-failed"},
+		"migration declined": {func(a *Reconciler, m *argonv1.Machine) error {
+			return a.migrations.recordFailure(ended, m, "no capacity")
+		}, "machine-migration-failed"},
 		"checkpoint rejected": {func(a *Reconciler, m *argonv1.Machine) error {
 			return a.checkpoints.refuse(ended, m, errors.New("damaged"))
 		}, "machine-not-resumed"},
@@ -78,6 +80,6 @@ func TestStaleReportIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := a.report(t.Context(), seen, "a", observation{state: stateStopped}); !errors.Is(err, reconcile.ErrStale) {
-		t.Errorf("stale report returned %v, want ErrOvertaken", err)
+		t.Errorf("stale report returned %v, want ErrStale", err)
 	}
 }

@@ -184,7 +184,7 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 // afterwards the running guest does.
 func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint) error {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
-	m, err := cp.launcher.announce(ctx, id, epoch, func(*argonv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })
+	m, err := cp.launcher.recordStarting(ctx, id, epoch, func(*argonv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })
 	if err != nil {
 		return err
 	}

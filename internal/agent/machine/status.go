@@ -72,7 +72,7 @@ func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool
 	case seen.failure != "":
 		return observation{state: stateFailed, reason: seen.failure}, true
 	}
-	return observation{state: stateStarting, reason: cmp.Or(seen.doing, seen.disks.waits)}, true
+	return observation{state: stateStarting, reason: cmp.Or(seen.doing, seen.disks.waitReason)}, true
 }
 
 // observeSuspended returns the state of a machine that has no guest and should be suspended. If no
@@ -111,9 +111,9 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	case g.status.State == hypervisor.Halted:
 		o.state, o.reason = statePaused, processHalted
 	case g.status.State == hypervisor.Paused:
-		o.state, o.reason = statePaused, cmp.Or(disks.waits, string(g.status.Reason))
-	case disks.waits != "":
-		o.state, o.reason = statePaused, disks.waits
+		o.state, o.reason = statePaused, cmp.Or(disks.waitReason, string(g.status.Reason))
+	case disks.waitReason != "":
+		o.state, o.reason = statePaused, disks.waitReason
 	}
 	return o
 }
@@ -166,7 +166,7 @@ func statusEvent(m *argonv1.Machine, old *argonv1.MachineStatus, serverName stri
 		case now.GetUnhealthy() && !old.GetUnhealthy():
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", "health check is failing")
 		case old.GetUnhealthy() && !now.GetUnhealthy():
-			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-well", "healthy")
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-healthy", "healthy")
 		}
 		return nil
 	}

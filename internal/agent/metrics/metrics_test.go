@@ -98,7 +98,7 @@ func TestExportedMetrics(t *testing.T) {
 		`argon_volume_request_duration_seconds_bucket{op="write",volume="db",le="0.005"} 1`,
 		`argon_volume_request_duration_seconds_count{op="flush",volume="db"} 0`,
 		`argon_volume_waiting{volume="db"} 1`,
-		`argon_volume_replicas_wanted{volume="db"} 2`,
+		`argon_volume_replicas_desired{volume="db"} 2`,
 		`argon_volume_replicas_in_sync{volume="db"} 1`,
 		`argon_volume_in_sync_changes_total{change="left",volume="db"} 1`,
 		`argon_volume_resync_bytes_total{volume="db"} 4096`,

@@ -109,7 +109,7 @@ func (v *Volume) Attach(a Attached) {
 
 var (
 	volumeWaiting = desc("argon_volume_waiting", "1 while requests to the volume are waiting for replicas, disk space or a rollback.", "volume")
-	volumeWanted  = desc("argon_volume_replicas_wanted", "Desired number of replicas of the volume.", "volume")
+	volumeWanted  = desc("argon_volume_replicas_desired", "Desired number of replicas of the volume.", "volume")
 	volumeInSync  = desc("argon_volume_replicas_in_sync", "Number of replicas that have every acknowledged write.", "volume")
 	volumeChanges = desc("argon_volume_in_sync_changes_total", "Number of replicas that entered or left the in-sync set since the volume was attached.", "volume", "change")
 	volumeResync  = desc("argon_volume_resync_bytes_total", "Bytes copied to stale or new replicas since the volume was attached.", "volume")

@@ -80,7 +80,7 @@ func (rc *Reconciler) retireDisk(name string) error {
 	}
 	rc.disk.unrecorded[name] = max(rc.disk.unrecorded[name], count)
 	rc.mu.Unlock()
-	return rc.space.GiveUp(name)
+	return rc.space.Retire(name)
 }
 
 func anyReplicaOn(st *catalog.State, serverID, disk string) bool {

@@ -99,7 +99,7 @@ func TestFill(t *testing.T) {
 		{5*gib + gib/4, fillLow, ""}, // near the threshold
 		{2 * gib, fillFull, "disk-full"},
 		{4 * gib, fillLow, ""},
-		{6 * gib, fillOK, "disk-roomy"},
+		{6 * gib, fillOK, "disk-space-recovered"},
 	} {
 		u := &argonv1.Usage{FreeBytes: step.free, TotalBytes: 100 * gib, ReserveBytes: gib}
 		next := fillOf(u, 5*gib, state)

@@ -42,7 +42,7 @@ type Space interface {
 	// result.
 	Disks() []*argonv1.Disk
 	// Retire stops using a disk that was added to the server. An unknown disk is not an error.
-	GiveUp(name string) error
+	Retire(name string) error
 }
 
 const (

@@ -169,7 +169,7 @@ func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *a
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_WARNING, "disk-low"
 		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; remove snapshots or volumes, or add disk space", disk, free)
 	case now == fillOK:
-		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-roomy"
+		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-space-recovered"
 		e.Message = fmt.Sprintf("disk %s has %s free again", disk, free)
 	default:
 		return nil

@@ -222,7 +222,7 @@ func machineMoves(st *catalog.State, serverID string) bool {
 // hasMoveTarget reports whether any other server accepts machines.
 func hasMoveTarget(st *catalog.State, serverID string) bool {
 	for id := range st.Servers.All() {
-		if id != serverID && placement.Runs(st, id) {
+		if id != serverID && placement.CanRunWorkloads(st, id) {
 			return true
 		}
 	}

@@ -112,7 +112,7 @@ func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter
 func (s Space) Disks() []*argonv1.Disk { return s.disks.Disks() }
 
 // Retire implements agentreplica.Space.
-func (s Space) GiveUp(name string) error { return s.disks.GiveUp(name) }
+func (s Space) Retire(name string) error { return s.disks.GiveUp(name) }
 
 // Measure implements agentreplica.Space.
 func (s Space) Measure() (*argonv1.Usage, error) {

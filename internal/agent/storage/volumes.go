@@ -22,7 +22,7 @@ type Volumes struct {
 	stores volume.Store
 	socket func(volumeID string) string
 	// barrier synchronizes the volumes of a machine that are snapshotted together.
-	meeting *mirror.Barrier
+	barrier *mirror.Barrier
 	sockets *sockets
 	metrics *metrics.Volumes
 	// shuttingDown reports whether the daemon is shutting down.
@@ -35,7 +35,7 @@ type Options struct {
 	Stores volume.Store
 	// Barrier synchronizes the volumes of a group snapshot. The mirror store must use the same
 	// Barrier.
-	Meeting *mirror.Barrier
+	Barrier *mirror.Barrier
 	// Socket returns the path of a volume's NBD socket.
 	Socket func(volumeID string) string
 	// FDStore keeps the sockets open while the daemon restarts. It may be nil.
@@ -51,7 +51,7 @@ type Options struct {
 // NewVolumes returns an implementation of agentvolume.Driver.
 func NewVolumes(o Options) *Volumes {
 	return &Volumes{
-		stores: o.Stores, meeting: o.Meeting, socket: o.Socket, metrics: o.Metrics, shuttingDown: o.ShuttingDown, log: o.Log,
+		stores: o.Stores, barrier: o.Barrier, socket: o.Socket, metrics: o.Metrics, shuttingDown: o.ShuttingDown, log: o.Log,
 		sockets: &sockets{fdStore: o.FDStore, owner: o.Owner, log: o.Log},
 	}
 }
@@ -107,8 +107,8 @@ func (v *Volumes) cleanupFunc(ctx context.Context, path string, volumeMetrics *m
 }
 
 // JoinSnapshot implements agentvolume.Driver.
-func (v *Volumes) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
-	return v.meeting.JoinSnapshot(ctx, group, volumes, stop)
+func (v *Volumes) JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
+	return v.barrier.JoinSnapshot(ctx, group, volumes, stop)
 }
 
 // Notes returns a function that records each volume.Note as an event for the operator.

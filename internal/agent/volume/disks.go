@@ -84,8 +84,8 @@ func (rc *Reconciler) Disk(volumeID, machineID string) (disk hypervisor.Disk, re
 }
 
 // JoinSnapshot joins a group snapshot of attached volumes. See Driver.JoinSnapshot.
-func (rc *Reconciler) Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
-	return rc.driver.Instant(ctx, group, volumes, stop)
+func (rc *Reconciler) JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
+	return rc.driver.JoinSnapshot(ctx, group, volumes, stop)
 }
 
 var errEnded = errors.New("attachment ended")

@@ -19,7 +19,7 @@ type Driver interface {
 	// a member, so the group's group_size must be one more than the number of volumes. JoinSnapshot
 	// calls stop once all volumes are ready and before any is paused, and returns once all are
 	// paused. No later write is included in any of the snapshots.
-	Instant(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
+	JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
 	// StandBy serves a volume's socket without attaching the volume, for a machine that is
 	// migrating to this server. Requests block until the result is passed to Attach as
 	// AttachRequest.Standby. Detach ends the standby, and must be called only when no requests are

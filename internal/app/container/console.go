@@ -78,13 +78,13 @@ func (k *shimState) attach(l link.Conn) error {
 	if s.watchers == nil {
 		return errors.New("main process has exited")
 	}
-	prints, w, err := os.Pipe()
+	outputPipe, w, err := os.Pipe()
 	if err != nil {
 		return err
 	}
-	defer prints.Close()
+	defer outputPipe.Close()
 	s.watchers[w] = true
-	return l.Send(response{Status: k.state()}, s.terminal, prints)
+	return l.Send(response{Status: k.state()}, s.terminal, outputPipe)
 }
 
 // attach connects the caller to the main process's terminal until ctx is done or the process exits.

@@ -187,20 +187,20 @@ func (c *Container) connError(ctx context.Context, err error) error {
 
 // readExit returns the exit status of the container in dir. A shim that was killed leaves no exit
 // file, so the status is then derived from the shim's own exit.
-func readExit(dir string, keeper *proc.Exit) (Exit, error) {
+func readExit(dir string, shimExit *proc.Exit) (Exit, error) {
 	data, err := os.ReadFile(filepath.Join(dir, exitFile))
 	if err == nil {
 		var exit Exit
 		err = json.Unmarshal(data, &exit)
 		return exit, err
 	}
-	if !errors.Is(err, os.ErrNotExist) || keeper == nil {
+	if !errors.Is(err, os.ErrNotExist) || shimExit == nil {
 		return Exit{}, fmt.Errorf("read container exit status: %w", err)
 	}
-	if keeper.Code == -1 {
+	if shimExit.Code == -1 {
 		return Exit{Code: 128 + int(unix.SIGKILL), Signal: unix.SignalName(unix.SIGKILL)}, nil
 	}
 	log, _ := os.ReadFile(filepath.Join(dir, shimLog)) // best effort: the log only adds detail
 	lines := bytes.Split(bytes.TrimSpace(log), []byte("\n"))
-	return Exit{Code: -1, Error: fmt.Sprintf("shim exited with %s: %s", keeper.Description, lines[len(lines)-1])}, nil
+	return Exit{Code: -1, Error: fmt.Sprintf("shim exited with %s: %s", shimExit.Description, lines[len(lines)-1])}, nil
 }

@@ -92,16 +92,16 @@ func (k *shimState) create(dir string, o ShimConfig) (*setupHelper, error) {
 
 // requestCreate sends the CreateRequest to the setup helper and adopts the resulting container.
 func (k *shimState) requestCreate(u *setupHelper, dir string, o ShimConfig) (made SetupResponse, err error) {
-	told, err := link.File(o)
+	configFile, err := link.File(o)
 	if err != nil {
 		return made, err
 	}
-	defer told.Close()
+	defer configFile.Close()
 	stdout, stderr, err := k.out.pipes()
 	if err != nil {
 		return made, err
 	}
-	err = u.conn.Send(CreateRequest{Dir: dir, Users: k.users}, told, stdout, stderr)
+	err = u.conn.Send(CreateRequest{Dir: dir, Users: k.users}, configFile, stdout, stderr)
 	link.CloseAll([]*os.File{stdout, stderr})
 	if err != nil {
 		return made, err

@@ -139,14 +139,14 @@ var errNoTerminal = errors.New("no terminal was allocated for the process")
 
 // terminal connects the caller's streams to a terminal. Input and window size changes go to
 // terminal, and output is read from outputFile.
-func (p *execStreams) terminal(terminal, prints *os.File) error {
-	defer link.CloseAll([]*os.File{terminal, prints})
+func (p *execStreams) terminal(terminal, outputFile *os.File) error {
+	defer link.CloseAll([]*os.File{terminal, outputFile})
 	in, err := pollable(terminal)
 	if err != nil {
 		return err
 	}
 	p.ours = append(p.ours, in)
-	out, err := pollable(prints)
+	out, err := pollable(outputFile)
 	if err != nil {
 		return err
 	}

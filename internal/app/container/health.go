@@ -56,7 +56,7 @@ func (k *shimState) monitorHealth(h Health) {
 		}
 	}
 	starts := time.Now().Add(startupPeriod)
-	for bad, was, told := 0, false, false; ; {
+	for bad, was, logged := 0, false, false; ; {
 		ctx, cancel := context.WithTimeout(context.Background(), h.Every)
 		err := k.probe(ctx, h)
 		cancel()
@@ -68,8 +68,8 @@ func (k *shimState) monitorHealth(h Health) {
 		switch late := time.Now().After(starts); {
 		case !was && !late:
 			pause = min(pause, startupProbeInterval)
-		case !was && !told:
-			told = true
+		case !was && !logged:
+			logged = true
 			k.out.write(Shim, fmt.Sprintf("not healthy yet: %v", err))
 		}
 		if k.sleep(pause) {
@@ -158,9 +158,9 @@ func (k *shimState) probeCommand(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	said := os.NewFile(uintptr(fd), "answer")
-	defer said.Close()
-	one, _, err := k.startExec(runc.Command{Args: args}, []*os.File{said, said, said})
+	probeOutput := os.NewFile(uintptr(fd), "answer")
+	defer probeOutput.Close()
+	one, _, err := k.startExec(runc.Command{Args: args}, []*os.File{probeOutput, probeOutput, probeOutput})
 	if err != nil {
 		return err
 	}

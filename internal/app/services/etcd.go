@@ -27,8 +27,8 @@ func newEtcd(space *appetcd.Space, client *clientv3.Client) http.Handler {
 	etcdserverpb.RegisterWatchServer(s, services.Watch)
 	v3lockpb.RegisterLockServer(s, v3lock.NewLockServer(client))
 	v3electionpb.RegisterElectionServer(s, v3election.NewElectionServer(client))
-	etcdserverpb.RegisterClusterServer(s, onlyMember{client: client})
-	etcdserverpb.RegisterMaintenanceServer(s, onlyStatus{client: client})
+	etcdserverpb.RegisterClusterServer(s, singleMemberServer{client: client})
+	etcdserverpb.RegisterMaintenanceServer(s, statusOnlyServer{client: client})
 	return s
 }
 
@@ -37,12 +37,12 @@ const memberID = 1
 
 // singleMemberServer reports this socket as the only etcd member to clients that discover
 // endpoints.
-type onlyMember struct {
+type singleMemberServer struct {
 	etcdserverpb.UnimplementedClusterServer
 	client *clientv3.Client
 }
 
-func (o onlyMember) MemberList(ctx context.Context, _ *etcdserverpb.MemberListRequest) (*etcdserverpb.MemberListResponse, error) {
+func (o singleMemberServer) MemberList(ctx context.Context, _ *etcdserverpb.MemberListRequest) (*etcdserverpb.MemberListResponse, error) {
 	header, err := header(ctx, o.client)
 	if err != nil {
 		return nil, err
@@ -55,12 +55,12 @@ func (o onlyMember) MemberList(ctx context.Context, _ *etcdserverpb.MemberListRe
 
 // statusOnlyServer implements only the Status call of etcd's maintenance service, for health
 // checks.
-type onlyStatus struct {
+type statusOnlyServer struct {
 	etcdserverpb.UnimplementedMaintenanceServer
 	client *clientv3.Client
 }
 
-func (o onlyStatus) Status(ctx context.Context, _ *etcdserverpb.StatusRequest) (*etcdserverpb.StatusResponse, error) {
+func (o statusOnlyServer) Status(ctx context.Context, _ *etcdserverpb.StatusRequest) (*etcdserverpb.StatusResponse, error) {
 	header, err := header(ctx, o.client)
 	if err != nil {
 		return nil, err

@@ -68,11 +68,11 @@ func AtRest(m *argonv1.Machine) bool {
 	if m.GetAssignment().GetServerId() == "" {
 		return true
 	}
-	rests := argonv1.MachineState_MACHINE_STATE_STOPPED
+	idleState := argonv1.MachineState_MACHINE_STATE_STOPPED
 	if ToSuspend(m) {
-		rests = argonv1.MachineState_MACHINE_STATE_SUSPENDED
+		idleState = argonv1.MachineState_MACHINE_STATE_SUSPENDED
 	}
-	return m.GetStatus().GetState() == rests && m.GetStatus().GetServerId() == m.GetAssignment().GetServerId() && observedNow(m)
+	return m.GetStatus().GetState() == idleState && m.GetStatus().GetServerId() == m.GetAssignment().GetServerId() && observedNow(m)
 }
 
 // Active reports whether a machine is running or about to run.

@@ -259,7 +259,7 @@ func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client,
 // Follow watches an app until it reaches its desired state, fails, or the wait times out.
 func Follow(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait) (*argonv1.AppView, error) {
 	p := sess.StartProgress("app " + name)
-	w := &appWait{name: name, revision: revision, flags: wait, begun: time.Now(), changed: time.Now()}
+	w := &appWait{name: name, revision: revision, flags: wait, started: time.Now(), changed: time.Now()}
 	var v *argonv1.AppView
 	err := watch.Until(ctx, c.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
 		v = res.GetApp()
@@ -274,12 +274,12 @@ func Follow(ctx context.Context, sess *session.Session, c *client.Client, name s
 type appWait struct {
 	name string
 	// revision is the target revision, or 0 for any revision.
-	revision       uint32
-	flags          cliflag.Wait
-	begun, changed time.Time
-	lastProgress   string
+	revision         uint32
+	flags            cliflag.Wait
+	started, changed time.Time
+	lastProgress     string
 	// failingSince is when an instance was first seen in the failed state.
-	failing time.Time
+	failingSince time.Time
 }
 
 // check reports whether the wait is over. It returns an error if the app will not reach its desired
@@ -297,7 +297,7 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 		}
 		return true, nil
 	}
-	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.fails(v, now)) {
+	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
 		return false, fmt.Errorf("app %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[1]s`; to go back, run `argon app rollback %[1]s`)", w.name, g.GetProblem())
 	}
 	if looks := progressLine(v); looks != w.lastProgress {
@@ -311,13 +311,13 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
 		}
 	}
-	if !w.fails(v, now) {
+	if !w.failedPermanently(v, now) {
 		stall := workload.StallTimeout
 		if g.GetUpdating() { // the controller decides when an update has failed
 			stall += apps.UpdateDeadline(g.GetSpec())
 		}
 		switch {
-		case w.flags.Timeout > 0 && now.Sub(w.begun) >= w.flags.Timeout:
+		case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
 			return false, fmt.Errorf("app %s: %d of %d instances running after %v: %s", w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
 			return false, fmt.Errorf("app %s: %d of %d instances running, with no progress for %v: %s", w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
@@ -329,13 +329,13 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 
 // failedPermanently reports whether an instance has been failing long enough for the failure to
 // count as permanent.
-func (w *appWait) fails(v *argonv1.AppView, now time.Time) bool {
+func (w *appWait) failedPermanently(v *argonv1.AppView, now time.Time) bool {
 	for _, m := range v.GetInstances() {
 		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && (!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
-			if w.failing.IsZero() {
-				w.failing = now
+			if w.failingSince.IsZero() {
+				w.failingSince = now
 			}
-			return now.Sub(w.failing) >= workload.FailureTimeout
+			return now.Sub(w.failingSince) >= workload.FailureTimeout
 		}
 	}
 	return false // No instance has failed right now. Keep w.failingSince, because a retry may fail again.

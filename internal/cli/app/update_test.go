@@ -67,7 +67,7 @@ func TestWaitForSlowUpdate(t *testing.T) {
 		v := &argonv1.AppView{Desired: 1, App: &argonv1.App{
 			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Updating: true, UpdatePaused: tt.paused, Spec: &argonv1.AppSpec{UpdateDeadline: durationpb.New(tt.deadline)},
 		}}
-		w := &appWait{name: "db", flags: cliflag.Wait{Timeout: tt.timeout}, begun: start, changed: start, lastProgress: progressLine(v)}
+		w := &appWait{name: "db", flags: cliflag.Wait{Timeout: tt.timeout}, started: start, changed: start, lastProgress: progressLine(v)}
 		done, err := w.check(v, start.Add(tt.waited))
 		if done || (err != nil) != (tt.wantErr != "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
 			t.Errorf("%s: judge = %v, %v, want error %q", tt.name, done, err, tt.wantErr)

@@ -108,8 +108,8 @@ func (d *demo) run(ctx context.Context) error {
 		{"kill the machine's server: SIGKILL to all its processes at once", d.kill},
 		{"wait until the machine runs on another server", d.failover},
 		{"wait until it counts again", d.countAgain},
-		{"check for lost writes", d.prove},
-		{"check that the apps run and have lost no writes", d.proveApps},
+		{"check for lost writes", d.verifyNoLostWrites},
+		{"check that the apps run and have lost no writes", d.verifyApps},
 	} {
 		began := d.Now()
 		p := d.StartProgress(step.what)
@@ -267,7 +267,7 @@ func (d *demo) countAgain(ctx context.Context) (string, error) {
 
 // verifyNoLostWrites compares the highest count that the guest reported before the kill with the
 // count that it found on its disk after restarting.
-func (d *demo) prove(ctx context.Context) (string, error) {
+func (d *demo) verifyNoLostWrites(ctx context.Context) (string, error) {
 	now, err := d.watch.until(ctx, func(r counter.Report) bool { return r.Boot != d.firstBoot })
 	if err != nil {
 		return "", err

@@ -93,7 +93,7 @@ func (d *demo) appAtDesiredState(ctx context.Context, name string) (where string
 	return where, err
 }
 
-func (d *demo) proveApps(ctx context.Context) (string, error) {
+func (d *demo) verifyApps(ctx context.Context) (string, error) {
 	if d.apps == nil {
 		return "skipped: no apps were started", nil
 	}

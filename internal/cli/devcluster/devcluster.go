@@ -188,7 +188,7 @@ func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 		ClusterName: "dev", ServerName: first.Name, Zone: first.Zone, DataAddress: first.DataAddress, Settings: settings,
 	})
 	if err != nil {
-		return first.explain("init", err)
+		return first.wrapError("init", err)
 	}
 	c.progress("joining the other servers")
 	return c.each(ctx, func(ctx context.Context, s *Server) error {
@@ -197,7 +197,7 @@ func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 		}
 		token, err := client.Call(ctx, api.Cluster.CreateToken, &argonv1.CreateTokenRequest{})
 		if err != nil {
-			return first.explain("token", err)
+			return first.wrapError("token", err)
 		}
 		return s.join(ctx, first.Address, token.GetToken())
 	})
@@ -248,7 +248,7 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 	}
 	for _, s := range c.servers {
 		err = errors.Join(err, cgroup.Clean(cgroup.ServerName(s.Dir)), os.RemoveAll(s.Dir))
-		for _, beside := range []string{s.diskPath(), s.bootPath(), s.belowPath(), s.belowPath() + ".disk", s.Dir + ".log"} {
+		for _, beside := range []string{s.diskPath(), s.bootPath(), s.lowerFSPath(), s.lowerFSPath() + ".disk", s.Dir + ".log"} {
 			err = errors.Join(err, os.RemoveAll(beside))
 		}
 	}

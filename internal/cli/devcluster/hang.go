@@ -23,13 +23,13 @@ const (
 
 func (s *Server) volumesDir() string { return filepath.Join(s.Dir, "volumes") }
 
-func (s *Server) belowPath() string { return s.Dir + ".below" }
+func (s *Server) lowerFSPath() string { return s.Dir + ".below" }
 
-func (s *Server) volumesDiskPath() string { return filepath.Join(s.belowPath(), "disk") }
+func (s *Server) volumesDiskPath() string { return filepath.Join(s.lowerFSPath(), "disk") }
 
 func (s *Server) makeVolumeDisk(ctx context.Context, size int64) error {
 	const meta = 64 << 20 // overhead of the lower file system
-	if err := format(ctx, s.belowPath()+".disk", s.belowPath(), size+size/8+meta); err != nil {
+	if err := format(ctx, s.lowerFSPath()+".disk", s.lowerFSPath(), size+size/8+meta); err != nil {
 		return err
 	}
 	return format(ctx, s.volumesDiskPath(), s.volumesDir(), size)
@@ -39,7 +39,7 @@ func (s *Server) unmountVolumeDisk(ctx context.Context) error {
 	if err := unmount(ctx, s.volumesDiskPath(), s.volumesDir()); err != nil {
 		return err
 	}
-	return unmount(ctx, s.belowPath()+".disk", s.belowPath())
+	return unmount(ctx, s.lowerFSPath()+".disk", s.lowerFSPath())
 }
 
 // HangDisk makes the server's volume disk hang until FreeDisk is called.
@@ -49,7 +49,7 @@ func (s *Server) HangDisk(ctx context.Context, what Hang) error {
 	}
 	dir := s.volumesDir()
 	if what == HangsDevice {
-		dir = s.belowPath()
+		dir = s.lowerFSPath()
 	}
 	return command(ctx, "fsfreeze", "--freeze", dir)
 }
@@ -57,7 +57,7 @@ func (s *Server) HangDisk(ctx context.Context, what Hang) error {
 // FreeDisk undoes HangDisk.
 func (s *Server) FreeDisk(ctx context.Context) error {
 	// Thaw both layers. The one that is not frozen returns an error.
-	below := command(ctx, "fsfreeze", "--unfreeze", s.belowPath())
+	below := command(ctx, "fsfreeze", "--unfreeze", s.lowerFSPath())
 	own := command(ctx, "fsfreeze", "--unfreeze", s.volumesDir())
 	if below != nil && own != nil {
 		return fmt.Errorf("dev server %s: thaw disk: %w", s.Name, errors.Join(below, own))

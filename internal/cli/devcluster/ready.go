@@ -40,9 +40,9 @@ func (s *Server) waitForAPI(ctx context.Context) error {
 		}
 		select {
 		case <-exited:
-			return s.explain("exited during startup", errors.New(s.lastLogLine()))
+			return s.wrapError("exited during startup", errors.New(s.lastLogLine()))
 		case <-ctx.Done():
-			return s.explain("not responding", err)
+			return s.wrapError("not responding", err)
 		case <-time.After(statusPollInterval):
 		}
 	}
@@ -80,7 +80,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 			c.progress(s.Name + ": " + missing)
 			select {
 			case <-ctx.Done():
-				return s.explain(missing, errors.Join(ctx.Err(), err))
+				return s.wrapError(missing, errors.Join(ctx.Err(), err))
 			case <-time.After(statusPollInterval):
 			}
 		}

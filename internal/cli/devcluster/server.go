@@ -318,12 +318,12 @@ func (s *Server) join(ctx context.Context, address, token string) error {
 		Address: address, Token: token, ServerName: s.Name, Zone: s.Zone, DataAddress: s.DataAddress, Witness: s.Witness,
 	})
 	if err != nil {
-		return s.explain("join", err)
+		return s.wrapError("join", err)
 	}
 	return nil
 }
 
 // wrapError wraps err with the server's name and the path of its log.
-func (s *Server) explain(what string, err error) error {
+func (s *Server) wrapError(what string, err error) error {
 	return fmt.Errorf("dev server %s: %s: %w (see %s)", s.Name, what, err, s.LogPath())
 }

@@ -33,7 +33,7 @@ type consoleLink struct {
 	stream consoleStream
 	// pendingInput buffers up to shownSize bytes that the user types before the first connection is
 	// established.
-	early []byte
+	pendingInput []byte
 }
 
 const (
@@ -56,9 +56,9 @@ func (k *consoleLink) open(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.stream = stream
-	if len(k.early) > 0 {
-		_ = stream.Send(&argonv1.ConsoleRequest{Data: k.early}) // Receive reports any error.
-		k.early = nil
+	if len(k.pendingInput) > 0 {
+		_ = stream.Send(&argonv1.ConsoleRequest{Data: k.pendingInput}) // Receive reports any error.
+		k.pendingInput = nil
 	}
 	return nil
 }
@@ -97,8 +97,8 @@ func (k *consoleLink) send(typed []byte) {
 	k.mu.Lock()
 	stream := k.stream
 	if stream == nil {
-		k.early = append(k.early, typed...)
-		k.early = k.early[:min(len(k.early), shownSize)]
+		k.pendingInput = append(k.pendingInput, typed...)
+		k.pendingInput = k.pendingInput[:min(len(k.pendingInput), shownSize)]
 	}
 	k.mu.Unlock()
 	if stream == nil {

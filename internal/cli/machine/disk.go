@@ -43,7 +43,7 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 	}
 	eject := &cobra.Command{Use: "eject MACHINE", Short: "Eject the " + medium + " from the drive", Args: command.Takes("MACHINE"), Example: "  argon machine " + name + " eject web"}
 	for _, cmd := range []*cobra.Command{insert, eject} {
-		changesMachine(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, image string) error {
+		setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, image string) error {
 			put(req, image)
 			return nil
 		})
@@ -53,7 +53,7 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 
 // setRunUpdate makes cmd update the machine named by its first argument. fill populates the
 // request, and receives the command's second argument, if any.
-func changesMachine(sess *session.Session, cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
+func setRunUpdate(sess *session.Session, cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
 	f := cliflag.AddFormat(cmd)
 	cmd.ValidArgsFunction = completion.Args(sess, completion.MachineNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -70,7 +70,7 @@ func diskCommand(sess *session.Session) *cobra.Command {
 		Use: "rm MACHINE VOLUME", Short: "Detach a disk and keep its volume", Args: command.Takes("MACHINE", "VOLUME"), Example: "  argon machine disk rm db logs",
 		Long: "A running guest is asked to release the disk. Unmount it in the guest first.",
 	}
-	changesMachine(sess, remove, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
+	setRunUpdate(sess, remove, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		req.Detach = []string{volume}
 		return nil
 	})
@@ -87,7 +87,7 @@ func diskAddCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().Var(&size, "size", "first create an empty volume of this size")
 	var storage *argonv1.Storage
 	cliflag.AddStorage(cmd, &storage)
-	changesMachine(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
+	setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		if storage != nil && size.Bytes == 0 {
 			return errors.New("--class and --only-on require --size: for an existing volume, see `argon volume set`")
 		}
@@ -110,7 +110,7 @@ func diskSetCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().Var(&size, "size", "grow the disk to this size, even while the machine runs")
 	cmd.Flags().BoolVar(&boots, "boot", false, "make this the boot disk; the machine must be stopped")
 	cmd.MarkFlagsOneRequired("size", "boot")
-	changesMachine(sess, cmd, func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, volume string) error {
+	setRunUpdate(sess, cmd, func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		if boots {
 			req.Boot = volume
 		}

@@ -92,14 +92,14 @@ func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineVie
 			progress(fmt.Sprintf("machine %s: %s", name, migrationState(mig)))
 			return false, nil
 		}
-		return migrated(v, id, cancel)
+		return migrationWaitDone(v, id, cancel)
 	})
 	return v, err
 }
 
 // migrationWaitDone reports whether the command can stop waiting for a migration that has ended. It
 // returns an error if the outcome is not the requested one.
-func migrated(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
+func migrationWaitDone(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
 	name, last := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetLastMigration()
 	switch moved := last.GetFailure() == ""; {
 	case last.GetId() != id:

@@ -90,8 +90,8 @@ type machineWait struct {
 	changed  time.Time
 	// failures counts consecutive failures. failingSince is when the latest failure was first
 	// observed, and failedAt is that failure's timestamp in the record.
-	failures          int
-	failing, failedAt time.Time
+	failures               int
+	failingSince, failedAt time.Time
 }
 
 func newMachineWait(name string, flags cliflag.Wait, want waitGoal, now time.Time) *machineWait {
@@ -108,7 +108,7 @@ func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool
 	if m.GetRun().GetDesired() != w.goal.desired {
 		return false, fmt.Errorf("machine %s: desired state changed to %s: %s", w.name, record.FormatEnum(m.GetRun().GetDesired()), reason)
 	}
-	if w.fails(m.GetStatus(), now) {
+	if w.failedPermanently(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
 	}
 	if looks := fmt.Sprint(statusLine(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.lastSeen {
@@ -130,13 +130,13 @@ func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool
 
 // failedPermanently reports whether the machine has failed often enough, or for long enough, to end
 // the wait.
-func (w *machineWait) fails(s *argonv1.MachineStatus, now time.Time) bool {
+func (w *machineWait) failedPermanently(s *argonv1.MachineStatus, now time.Time) bool {
 	if s.GetState() != argonv1.MachineState_MACHINE_STATE_FAILED {
 		return false
 	}
 	if at := s.GetSince().AsTime(); w.failures == 0 || !at.Equal(w.failedAt) {
 		w.failures++
-		w.failing, w.failedAt = now, at
+		w.failingSince, w.failedAt = now, at
 	}
-	return w.failures >= workload.MaxFailures || now.Sub(w.failing) >= workload.FailureTimeout
+	return w.failures >= workload.MaxFailures || now.Sub(w.failingSince) >= workload.FailureTimeout
 }

@@ -61,11 +61,11 @@ func WriteTable[T any](s Sheet, records []T, columns []Column[T]) error {
 	for _, c := range columns[fits:] {
 		names = append(names, c.Name)
 	}
-	return s.explain("columns not shown: " + strings.Join(names, ", "))
+	return s.printOmissionNote("columns not shown: " + strings.Join(names, ", "))
 }
 
 // printOmissionNote prints a note about what the table omits and how to see it.
-func (s Sheet) explain(what string) error {
+func (s Sheet) printOmissionNote(what string) error {
 	_, err := fmt.Fprintln(s.W, strings.Join(Wrap(what+"; widen the window or use -o json", s.Width), "\n"))
 	return err
 }
@@ -145,7 +145,7 @@ func WriteAligned(s Sheet, lines [][]Cell, least ...int) error {
 	if _, err := io.WriteString(Raw(s.W), b.String()); err != nil || !cut {
 		return err
 	}
-	return s.explain("cells ending in … are truncated")
+	return s.printOmissionNote("cells ending in … are truncated")
 }
 
 // writeRow writes one row of a wrapped line.

@@ -66,14 +66,14 @@ one minute. With BACKUP (from "argon cluster backup"), it runs on this host.`,
 		if len(args) == 1 {
 			res, err := simulateBackup(cmd.Context(), sess, args[0], req)
 			if err != nil {
-				return explain(err)
+				return withServerHint(err)
 			}
 			return printResult(sess, res, *f)
 		}
 		return sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			res, err := session.CallWithProgress(ctx, sess, progressText, c.Cluster.Simulate, req)
 			if err != nil {
-				return explain(err)
+				return withServerHint(err)
 			}
 			return printResult(sess, res, *f)
 		})(cmd, args)
@@ -175,7 +175,7 @@ func simulateBackup(ctx context.Context, sess *session.Session, file string, req
 }
 
 // withServerHint appends a pointer to `argon server ls` to an error about an unknown server.
-func explain(err error) error {
+func withServerHint(err error) error {
 	var unknown *whatif.UnknownError
 	if errors.As(err, &unknown) || client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_NOT_FOUND {
 		return fmt.Errorf("sim: %s: see `argon server ls`", command.DescribeError(err))

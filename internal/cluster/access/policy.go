@@ -57,7 +57,7 @@ func (c *Policy) backend() (confined.Backend, error) {
 	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
 		return confined.Backend{}, status.Error(codes.Unavailable, "this voter's etcd is starting or stopping")
 	}
-	return confined.Backend{Store: e.Local, View: c.View.Load(), Leases: e.Leases, StartKeys: etcd.RequestAppEtcd}, nil
+	return confined.Backend{Store: e.Local, View: c.View.Load(), Leases: e.Leases, StartAppEtcd: etcd.RequestAppEtcd}, nil
 }
 
 // ProtectCatalog adds the catalog etcd's access checks and limits to config, and registers the

@@ -99,7 +99,7 @@ func (k *kvServer) Txn(ctx context.Context, r *etcdserverpb.TxnRequest) (*etcdse
 	} else if res, err = k.upstream.Txn(ctx, r); err != nil {
 		return nil, err
 	}
-	k.insideTxn(res)
+	k.localizeTxn(res)
 	return res, nil
 }
 
@@ -198,7 +198,7 @@ func (s *Space) translateCompare(c *etcdserverpb.Compare) (out *etcdserverpb.Com
 	return out, nil
 }
 
-func (s *Space) insideTxn(r *etcdserverpb.TxnResponse) {
+func (s *Space) localizeTxn(r *etcdserverpb.TxnResponse) {
 	for _, op := range r.Responses {
 		switch op := op.Response.(type) {
 		case *etcdserverpb.ResponseOp_ResponseRange:
@@ -208,7 +208,7 @@ func (s *Space) insideTxn(r *etcdserverpb.TxnResponse) {
 		case *etcdserverpb.ResponseOp_ResponseDeleteRange:
 			s.localize(op.ResponseDeleteRange.PrevKvs...)
 		case *etcdserverpb.ResponseOp_ResponseTxn:
-			s.insideTxn(op.ResponseTxn)
+			s.localizeTxn(op.ResponseTxn)
 		}
 	}
 }

@@ -111,9 +111,9 @@ func (i *Issuer) stepCA(ctx context.Context, p *etcd.Session, st *catalog.State)
 	if len(record.CARotationBlockers(was, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), i.Now())) > 0 {
 		return nil
 	}
-	reason, message := "authority-replaced", "the new CA now signs server certificates"
+	reason, message := "ca-replaced", "the new CA now signs server certificates"
 	if was.GetCaRotation().GetReplaced() {
-		reason, message = "authority-forgotten", "all certificates are from the new CA, and the old CA is no longer trusted"
+		reason, message = "ca-rotation-finished", "all certificates are from the new CA, and the old CA is no longer trusted"
 		if err := deleteOldCAs(ctx, p, was); err != nil {
 			return err
 		}

@@ -78,7 +78,7 @@ func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (
 	return &confinedv1.GetRecordResponse{Record: wrap(st.Visible(c.caller, r))}, nil
 }
 
-func (c call) getFirstBoot(ctx context.Context, req *confinedv1.GetCloudInitRequest) (*confinedv1.GetCloudInitResponse, error) {
+func (c call) getCloudInit(ctx context.Context, req *confinedv1.GetCloudInitRequest) (*confinedv1.GetCloudInitResponse, error) {
 	refers := func(m *argonv1.Machine) bool { return m.GetSpec().GetCloudInit().GetContentId() == req.GetContentId() }
 	err := c.decide(ctx, func(st *catalog.State) error {
 		m := st.Machines.Get(req.GetMachineId())
@@ -202,14 +202,14 @@ func (c call) appendEvents(ctx context.Context, req *confinedv1.AppendEventsRequ
 	return &confinedv1.AppendEventsResponse{}, c.Store.Events.Append(ctx, events...)
 }
 
-func (c call) startKeys(ctx context.Context, _ *confinedv1.StartAppEtcdRequest) (*confinedv1.StartAppEtcdResponse, error) {
+func (c call) startAppEtcd(ctx context.Context, _ *confinedv1.StartAppEtcdRequest) (*confinedv1.StartAppEtcdResponse, error) {
 	st, err := c.state(ctx, true)
 	if err != nil {
 		return nil, err
 	}
 	for m := range st.MachinesOn(c.caller) {
 		if m.GetInstanceOf() != nil {
-			return &confinedv1.StartAppEtcdResponse{}, c.StartKeys(ctx, c.Store, st)
+			return &confinedv1.StartAppEtcdResponse{}, c.StartAppEtcd(ctx, c.Store, st)
 		}
 	}
 	return nil, denied("start the app etcd without running an app")

@@ -83,7 +83,7 @@ func (c *Client) Get(ctx context.Context, ref catalog.Ref) (catalog.Record, erro
 }
 
 // CloudInit implements catalog.Remote.
-func (c *Client) FirstBoot(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error) {
+func (c *Client) CloudInit(ctx context.Context, machineID, contentID string) (*argonv1.CloudInit, error) {
 	res := &confinedv1.GetCloudInitResponse{}
 	err := c.read(ctx, "GetCloudInit", &confinedv1.GetCloudInitRequest{MachineId: machineID, ContentId: contentID}, res)
 	return res.GetCloudInit(), err
@@ -122,7 +122,7 @@ func (c *Client) AppendEvents(ctx context.Context, events []*argonv1.Event) erro
 }
 
 // StartAppEtcd asks a voter to start the app etcd, unless a start is already pending.
-func (c *Client) StartKeys(ctx context.Context) error {
+func (c *Client) StartAppEtcd(ctx context.Context) error {
 	return c.write(ctx, "StartAppEtcd", &confinedv1.StartAppEtcdRequest{}, &confinedv1.StartAppEtcdResponse{})
 }
 

@@ -38,7 +38,7 @@ type Backend struct {
 	// Leases is the voter's own etcd member.
 	Leases etcdserverpb.LeaseServer
 	// StartAppEtcd chooses the voter that starts the app etcd, unless one has been chosen.
-	StartKeys func(context.Context, *catalog.Store, *catalog.State) error
+	StartAppEtcd func(context.Context, *catalog.Store, *catalog.State) error
 }
 
 // Gateway serves the catalog RPCs of confined servers on a voter. Its exported fields are required.
@@ -84,13 +84,13 @@ func (g *Gateway) Register(s *grpc.Server) {
 			unary(g, "GetCluster", call.getCluster),
 			unary(g, "ListSources", call.listSources),
 			unary(g, "GetRecord", call.getRecord),
-			unary(g, "GetCloudInit", call.getFirstBoot),
+			unary(g, "GetCloudInit", call.getCloudInit),
 			unary(g, "ListEvents", call.listEvents),
 			unary(g, "UpdateRecords", call.updateRecords),
 			unary(g, "ReportUsage", call.reportUsage),
 			unary(g, "ReportVolumeStatus", call.reportVolumeStatus),
 			unary(g, "AppendEvents", call.appendEvents),
-			unary(g, "StartAppEtcd", call.startKeys),
+			unary(g, "StartAppEtcd", call.startAppEtcd),
 			unary(g, "GrantLease", call.grantLease),
 		},
 		Streams: []grpc.StreamDesc{{StreamName: "RenewLease", Handler: g.renewLease, ClientStreams: true, ServerStreams: true}},

@@ -17,7 +17,7 @@ import (
 )
 
 // ConfinedClient returns the client to use in place of etcd, or nil if this server is not confined.
-func (p *Session) TypedCalls() *confined.Client {
+func (p *Session) ConfinedClient() *confined.Client {
 	if !p.Credentials.Confined() {
 		return nil
 	}
@@ -26,7 +26,7 @@ func (p *Session) TypedCalls() *confined.Client {
 
 // remote adapts ConfinedClient for catalog.OpenConfinable.
 func (p *Session) remote() catalog.Remote {
-	if c := p.TypedCalls(); c != nil {
+	if c := p.ConfinedClient(); c != nil {
 		return c
 	}
 	return nil
@@ -34,8 +34,8 @@ func (p *Session) remote() catalog.Remote {
 
 // RequestAppEtcd asks a voter to start the app etcd, unless a start is already pending.
 func (p *Session) RequestAppEtcd(ctx context.Context, st *catalog.State) error {
-	if typed := p.TypedCalls(); typed != nil {
-		return typed.StartKeys(ctx)
+	if typed := p.ConfinedClient(); typed != nil {
+		return typed.StartAppEtcd(ctx)
 	}
 	return RequestAppEtcd(ctx, p.Store, st)
 }

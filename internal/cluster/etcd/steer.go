@@ -53,7 +53,7 @@ func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInf
 	}
 	r := &steeredStream{ServerStream: ss, steering: s, granted: mark[0] == RenewalGranted}
 	if mark[0] == RenewalUrgent {
-		r.owed = urgentRenewals
+		r.unconditional = urgentRenewals
 	}
 	s.streams.Add(1)
 	defer s.streams.Add(-1)
@@ -68,7 +68,7 @@ type steeredStream struct {
 	granted bool
 	// unconditional is the number of further renewals that are forwarded without considering a
 	// redirect.
-	owed int
+	unconditional int
 	// stopRelease cancels the automatic release of the stream's slot when the stream ends. It is
 	// nil if the stream holds no slot.
 	stopRelease func() bool
@@ -84,7 +84,7 @@ func (r *steeredStream) RecvMsg(m any) error {
 	if err := r.ServerStream.RecvMsg(m); err != nil || r.isLeader() {
 		return err
 	}
-	if r.owed--; r.owed < 0 && r.streams.Load() > maxForwarded {
+	if r.unconditional--; r.unconditional < 0 && r.streams.Load() > maxForwarded {
 		return r.redirect()
 	}
 	select {

@@ -238,7 +238,7 @@ type leaseRenewer struct {
 
 func (h *Holder) newRenewer(p *etcd.Session, times leaseTimes, onRenewed func(until time.Duration)) *leaseRenewer {
 	return &leaseRenewer{
-		client: p.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.Client.ActiveConnection()), p.TypedCalls}, typed: p.TypedCalls,
+		client: p.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.Client.ActiveConnection()), p.ConfinedClient}, typed: p.ConfinedClient,
 		store: p.Store, lease: &h.lease, boottime: h.Boottime, now: h.Now, log: h.Log,
 		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.Identity.ServerID, RunId: h.RunID},
 		errLog: loop.ErrorLog{Log: h.Log, Message: "failed to hold server lease; retrying"},

@@ -117,7 +117,7 @@ func (r *Runner) catalogTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 				return err
 			}
 			if !full {
-				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-has-room", "the catalog accepts new records again")
+				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-space-recovered", "the catalog accepts new records again")
 			}
 			return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_ERROR, "catalog-full", "the catalog is full and rejects new records until space is freed: "+why)
 		},

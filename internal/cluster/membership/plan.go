@@ -123,7 +123,7 @@ func (e planInput) alive(m member) bool {
 // lost reports whether a member's server is not expected to return or should no longer be a member.
 func (e planInput) lost(m member) bool {
 	s := e.find(m.server)
-	return s == nil || s.downFor >= e.grace || s.ineligible || s.drained && !m.learner && e.handsOver()
+	return s == nil || s.downFor >= e.grace || s.ineligible || s.drained && !m.learner && e.shouldReplaceDrained()
 }
 
 // hasSuccessor reports whether an undrained server could become a voter.
@@ -137,7 +137,7 @@ func (e planInput) hasSuccessor() bool {
 // shouldReplaceDrained reports whether a drained voter should be replaced. That is the case if
 // quorum depends on drained voters and an undrained server can vote instead. All desired voters
 // must also exist and be alive, so that only one voter is replaced at a time.
-func (e planInput) handsOver() bool {
+func (e planInput) shouldReplaceDrained() bool {
 	voters, staying := e.voters(), 0
 	for _, m := range voters {
 		if !e.alive(m) {

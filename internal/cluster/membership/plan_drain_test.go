@@ -19,7 +19,7 @@ func TestDrainedVoterIsReplaced(t *testing.T) {
 		"two of three, no replacement": {servers: "abc", voters: "abc", drained: "ab", want: "abc"},
 		"growth includes drained ones": {servers: "abc", voters: "a", drained: "b", want: "abc"},
 	} {
-		w := &votersWorld{e: newPlanInput(nil)}
+		w := &voterSimulation{e: newPlanInput(nil)}
 		for _, id := range strings.Split(c.servers, "") {
 			s := candidate{id: id, drained: strings.Contains(c.drained, id)}
 			if strings.Contains(c.away, id) {

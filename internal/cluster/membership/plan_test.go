@@ -94,7 +94,7 @@ func TestPlanVoters(t *testing.T) {
 // that the voters converge to the desired set in a few steps once the faults stop.
 func TestPlanVotersProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &votersWorld{t: t, nextID: 1}
+		w := &voterSimulation{t: t, nextID: 1}
 		w.e.grace = testGrace
 		w.join()
 		w.e.members = []member{{id: w.id(), server: "s01", started: true}}
@@ -133,27 +133,27 @@ func TestPlanVotersProperties(t *testing.T) {
 }
 
 // voterSimulation simulates a cluster in which every step succeeds.
-type votersWorld struct {
+type voterSimulation struct {
 	t      *rapid.T
 	e      planInput
 	nextID uint64
 	joined int
 }
 
-func (w *votersWorld) id() uint64 { w.nextID++; return w.nextID }
+func (w *voterSimulation) id() uint64 { w.nextID++; return w.nextID }
 
-func (w *votersWorld) join() {
+func (w *voterSimulation) join() {
 	w.joined++
 	w.e.servers = append(w.e.servers, candidate{
 		id: fmt.Sprintf("s%02d", w.joined), zone: rapid.SampledFrom([]string{"", "x", "y"}).Draw(w.t, "zone"),
 	})
 }
 
-func (w *votersWorld) pick(t *rapid.T) *candidate {
+func (w *voterSimulation) pick(t *rapid.T) *candidate {
 	return &w.e.servers[rapid.IntRange(0, len(w.e.servers)-1).Draw(t, "server")]
 }
 
-func (w *votersWorld) alive() int {
+func (w *voterSimulation) alive() int {
 	n := 0
 	for _, m := range w.e.voters() {
 		if w.e.alive(m) {
@@ -163,7 +163,7 @@ func (w *votersWorld) alive() int {
 	return n
 }
 
-func (w *votersWorld) step() bool {
+func (w *voterSimulation) step() bool {
 	before := w.alive() > len(w.e.voters())/2
 	if !before {
 		return false // Without quorum, etcd would not respond.

@@ -84,7 +84,7 @@ func (b *Backups) Run(ctx context.Context, view *catalog.View) error {
 		}
 		if st != nil {
 			now := serversFingerprint(st)
-			if errLog.Report(ctx, b.TakeCopy(ctx)) {
+			if errLog.Report(ctx, b.TakeBackup(ctx)) {
 				now = ""
 			}
 			copied, pause = now, max(minBackupInterval, time.Duration(st.Servers.Len())*backupDelayPerServer)
@@ -144,7 +144,7 @@ func serversFingerprint(st *catalog.State) string {
 }
 
 // TakeBackup takes one backup and prunes old ones.
-func (b *Backups) TakeCopy(ctx context.Context) error {
+func (b *Backups) TakeBackup(ctx context.Context) error {
 	p, err := b.Session()
 	if err != nil {
 		return err
@@ -160,14 +160,14 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 	now := b.Now()
 	path := filepath.Join(b.Dir.Backups(), now.UTC().Format(identity.TimeFormat)+copySuffix)
 	if b.Confined() {
-		err = b.fetchCopy(ctx, path)
+		err = b.fetchBackup(ctx, path)
 	} else {
 		_, err = writeCopy(ctx, p.Client, path, now, false)
 	}
 	if err != nil {
 		return err
 	}
-	all, err := ListCopies(b.Dir)
+	all, err := ListBackups(b.Dir)
 	if err != nil {
 		return err
 	}
@@ -181,17 +181,17 @@ func (b *Backups) TakeCopy(ctx context.Context) error {
 
 // fetchBackup downloads a backup from a voter. A confined server receives one without the cluster's
 // keys.
-func (b *Backups) fetchCopy(ctx context.Context, path string) error {
+func (b *Backups) fetchBackup(ctx context.Context, path string) error {
 	why := errors.New("no known voters")
 	for _, s := range b.Identity().ShuffledVoters() {
-		if why = b.fetchCopyFrom(ctx, s, path); why == nil {
+		if why = b.fetchBackupFrom(ctx, s, path); why == nil {
 			return nil
 		}
 	}
 	return fmt.Errorf("fetch catalog backup from a voter: %w", why)
 }
 
-func (b *Backups) fetchCopyFrom(ctx context.Context, s identity.Endpoint, path string) (err error) {
+func (b *Backups) fetchBackupFrom(ctx context.Context, s identity.Endpoint, path string) (err error) {
 	voter, done := s.Client(b.ClientTLS(s.ServerID))
 	defer done()
 	stream, err := voter.BackupCluster(ctx, connect.NewRequest(&argonv1.BackupClusterRequest{}))
@@ -216,7 +216,7 @@ func (b *Backups) fetchCopyFrom(ctx context.Context, s identity.Endpoint, path s
 }
 
 // storedBackup is a backup in the server's directory.
-type storedCopy struct {
+type storedBackup struct {
 	Path string
 	size int64
 	head CopyHead
@@ -228,7 +228,7 @@ func (c CopyHead) compare(o CopyHead) int {
 }
 
 // ListBackups returns the readable backups, newest first.
-func ListCopies(d identity.Dir) ([]storedCopy, error) {
+func ListBackups(d identity.Dir) ([]storedBackup, error) {
 	entries, err := os.ReadDir(d.Backups())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -236,7 +236,7 @@ func ListCopies(d identity.Dir) ([]storedCopy, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list catalog backups: %w", err)
 	}
-	var all []storedCopy
+	var all []storedBackup
 	for _, e := range entries {
 		path := filepath.Join(d.Backups(), e.Name())
 		if strings.HasPrefix(e.Name(), ".copying-") { // This backup is in progress or was left by a crash.
@@ -247,16 +247,16 @@ func ListCopies(d identity.Dir) ([]storedCopy, error) {
 		if err != nil || statErr != nil {
 			continue
 		}
-		all = append(all, storedCopy{Path: path, size: info.Size(), head: head})
+		all = append(all, storedBackup{Path: path, size: info.Size(), head: head})
 	}
-	slices.SortStableFunc(all, func(a, b storedCopy) int { return b.head.compare(a.head) })
+	slices.SortStableFunc(all, func(a, b storedBackup) int { return b.head.compare(a.head) })
 	return all, nil
 }
 
 // selectForPruning returns the backups that the retention policy does not keep. all must be sorted
 // newest first.
-func selectForPruning(all []storedCopy) []storedCopy {
-	var drop []storedCopy
+func selectForPruning(all []storedBackup) []storedBackup {
+	var drop []storedBackup
 	var bytes int64
 	days := map[string]bool{}
 	for i, c := range all {
@@ -274,7 +274,7 @@ func selectForPruning(all []storedCopy) []storedCopy {
 }
 
 // RemoveIncompleteBackups removes incomplete backups left by a crash.
-func ClearCopying(d identity.Dir) error {
+func RemoveIncompleteBackups(d identity.Dir) error {
 	for _, pattern := range []string{filepath.Join(d.Backups(), ".copying-*"), d.Path(".backup-*")} {
 		left, err := filepath.Glob(pattern)
 		if err != nil {

@@ -9,9 +9,9 @@ import (
 // limit.
 func TestSelectForPruning(t *testing.T) {
 	start := time.Date(2026, 3, 31, 23, 0, 0, 0, time.UTC)
-	var all []storedCopy
+	var all []storedBackup
 	for i := range 24 * 14 {
-		all = append(all, storedCopy{size: 1 << 20, head: CopyHead{Taken: start.Add(-time.Duration(i) * time.Hour)}})
+		all = append(all, storedBackup{size: 1 << 20, head: CopyHead{Taken: start.Add(-time.Duration(i) * time.Hour)}})
 	}
 	if kept := len(all) - len(selectForPruning(all)); kept != keptHourly+keptDaily-1 {
 		t.Errorf("kept %d backups", kept)

@@ -116,7 +116,7 @@ func (r *Recovery) read(ctx context.Context) error {
 	if err := r.readLocalEtcd(ctx); err != nil {
 		r.Skipped = append(r.Skipped, err)
 	}
-	copies, err := ListCopies(r.dir)
+	copies, err := ListBackups(r.dir)
 	if err != nil {
 		return err
 	}

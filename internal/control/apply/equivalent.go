@@ -99,12 +99,12 @@ var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1
 
 // omitClusterFields removes the fields whose value the cluster chooses from present, the fields
 // that a document sets. prefix is the path of m in the request.
-func omitClusterFields(kind string, said map[string]any, m protoreflect.Message, prefix string) {
-	for name, inside := range said {
+func omitClusterFields(kind string, present map[string]any, m protoreflect.Message, prefix string) {
+	for name, inside := range present {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
 		switch {
 		case slices.Contains(outputOnly, f.FullName()), slices.Contains(kindNamed(kind).defaulted, prefix+name) && isZero(m, f):
-			delete(said, name)
+			delete(present, name)
 		case isMessage(f):
 			fields, _ := inside.(map[string]any)
 			omitClusterFields(kind, fields, m.Get(f).Message(), prefix+name+".")

@@ -227,7 +227,7 @@ func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem s
 	}
 	if mayKeepRunning && apps.CanReload(m.GetSpec(), next.GetSpec()) {
 		message := fmt.Sprintf("is signaled to reload secrets for revision %d", g.GetRevision())
-		p.putInstance(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-told", message))
+		p.putInstance(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-secrets-reloaded", message))
 		return ""
 	}
 	if m.GetAssignment().GetServerId() != "" {

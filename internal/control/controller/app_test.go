@@ -430,7 +430,7 @@ func TestCronJob(t *testing.T) {
 	// day late.
 	r.now = noon.Add(3*24*time.Hour + 2*time.Hour)
 	r.advance(time.Second)
-	if g := r.Apps.Get("g"); g.GetRun() != 2 || !slices.Contains(r.eventReasons, "app-left-out") {
+	if g := r.Apps.Get("g"); g.GetRun() != 2 || !slices.Contains(r.eventReasons, "app-run-skipped") {
 		t.Errorf("long-overdue run was started: %v", g)
 	}
 }

@@ -82,7 +82,7 @@ func (p *Planner) balanceDisks(most int) {
 			return
 		}
 		switch s, known := placement.NextDiskMove(p.st, id); {
-		case !placement.Keeps(p.st, id) || known && s.Volume == nil:
+		case !placement.CanStoreData(p.st, id) || known && s.Volume == nil:
 			p.balancer.measured.Delete(id)
 		case known && len(s.Volume.GetReplicas()) == int(s.Volume.GetDesiredReplicas()):
 			p.moveReplica(s.Volume, s.Replica, id, s.To, "has higher usage")
@@ -111,7 +111,7 @@ func (p *Planner) move(m balance.Move) {
 	} else {
 		workload.RequestMigration(next.Assignment, catalog.NewID(), m.To, p.now, workload.DefaultMigrationTimeout)
 	}
-	p.putMachine(m.Machine, next, message, record.MachineEvent(next, argonv1.Severity_SEVERITY_INFO, "machine-moves", message))
+	p.putMachine(m.Machine, next, message, record.MachineEvent(next, argonv1.Severity_SEVERITY_INFO, "machine-moving", message))
 }
 
 // moveReplica adds a replica to replace old. Once the new replica is in sync, dropSurplus removes
@@ -130,7 +130,7 @@ func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID,
 	p.ledger.PutVolume(next)
 	p.act(Action{
 		Why: fmt.Sprintf("volume %s: %s", next.GetMeta().GetName(), message), Put: []proto.Message{next},
-		Events: []*argonv1.Event{record.VolumeEvent(next, argonv1.Severity_SEVERITY_INFO, "replica-moves", message)},
+		Events: []*argonv1.Event{record.VolumeEvent(next, argonv1.Severity_SEVERITY_INFO, "replica-moving", message)},
 	})
 }
 
@@ -145,7 +145,7 @@ func (p *Planner) moveImage(m balance.Move) {
 	message := fmt.Sprintf("moving copy from server %s, which has higher usage, to server %s", p.name(m.From), p.name(m.To))
 	p.act(Action{
 		Why: fmt.Sprintf("image %s: %s", next.GetMeta().GetName(), message), Put: []proto.Message{next},
-		Events: []*argonv1.Event{record.ImageEvent(next, argonv1.Severity_SEVERITY_INFO, "image-moves", message)},
+		Events: []*argonv1.Event{record.ImageEvent(next, argonv1.Severity_SEVERITY_INFO, "image-moving", message)},
 	})
 }
 

@@ -71,7 +71,7 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 	if err == nil {
 		workload.RequestMigration(next.Assignment, catalog.NewID(), to, p.now, workload.DefaultMigrationTimeout)
 		message += ", by live migration"
-		p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-moves", message))
+		p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-moving", message))
 		return
 	}
 	if why := p.unplaceableReason(m); why != "" {
@@ -80,7 +80,7 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 	}
 	workload.RequestMove(next.Assignment, p.now)
 	message += fmt.Sprintf(": restarting it on another server because %v", err)
-	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-moves", message))
+	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-moving", message))
 }
 
 // migrationTarget chooses the target server for a live migration, or returns why the machine cannot
@@ -135,7 +135,7 @@ func (p *Planner) cancelMove(m *argonv1.Machine, why string) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil
 	message := fmt.Sprintf("is restarting on server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
-	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stays", message))
+	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-moved", message))
 }
 
 // moving counts the machines that are moving off a server, whether or not they are running.
@@ -158,7 +158,7 @@ func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
 	message := fmt.Sprintf("cannot leave server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.act(Action{
 		Why: fmt.Sprintf("machine %s %s", m.GetMeta().GetName(), message), EventOnly: true,
-		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stays", message)},
+		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-moved", message)},
 	})
 }
 

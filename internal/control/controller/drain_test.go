@@ -76,7 +76,7 @@ func TestDrainMovesMachines(t *testing.T) {
 					f.machine(n, "a", wantsRun, isRunning)
 				}
 			},
-			[]string{"m1 on a, epoch 3, migrating to b at epoch 4", "machine-moves", "m2 on a, epoch 3, migrating to b at epoch 4", "machine-moves"},
+			[]string{"m1 on a, epoch 3, migrating to b at epoch 4", "machine-moving", "m2 on a, epoch 3, migrating to b at epoch 4", "machine-moving"},
 		},
 		"configured parallelism": {
 			func(f fixture) {
@@ -84,7 +84,7 @@ func TestDrainMovesMachines(t *testing.T) {
 				f.machine("m1", "a", wantsRun, isRunning)
 				f.machine("m2", "a", wantsRun, isRunning)
 			},
-			[]string{"m1 on a, epoch 3, migrating to b at epoch 4", "machine-moves"},
+			[]string{"m1 on a, epoch 3, migrating to b at epoch 4", "machine-moving"},
 		},
 		"waits for a migration in progress": {
 			func(f fixture) {
@@ -96,38 +96,38 @@ func TestDrainMovesMachines(t *testing.T) {
 		},
 		"pending machine is stopped": {
 			func(f fixture) { f.machine("m", "a", wantsRun, isPending) },
-			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moving"},
 		},
 		"NVMe machine is stopped": {
 			func(f fixture) {
 				f.machine("m", "a", wantsRun, isRunning).Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
 			},
-			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moving"},
 		},
 		"machine is stopped after a failed migration": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)) },
-			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moving"},
 		},
 		"failure before the drain is ignored": {
 			func(f fixture) {
 				f.Servers.Get("a").Drain.Since = timestamppb.New(noon.Add(time.Second))
 				failed(f.machine("m", "a", wantsRun, isRunning))
 			},
-			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moves"},
+			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moving"},
 		},
 		"failure of the target server is ignored": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)).ToServerId = "c" },
-			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moves"},
+			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moving"},
 		},
 		"machine stays after a cancelled migration": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)).Cancelled = true },
-			[]string{"machine-stays"},
+			[]string{"machine-not-moved"},
 		},
 		"KVM machine is stopped if only emulation is available": {
 			func(f fixture) {
 				f.machine("m", "a", wantsRun, isRunning).Status.Acceleration = argonv1.Acceleration_ACCELERATION_KVM
 			},
-			[]string{"m on a, epoch 3, move epoch 3", "machine-moves"},
+			[]string{"m on a, epoch 3, move epoch 3", "machine-moving"},
 		},
 		"waits for a checkpoint in progress": {
 			func(f fixture) {
@@ -173,18 +173,18 @@ func TestDrainMovesMachines(t *testing.T) {
 				f.machine("m", "a", wantsRun, isRunning).Spec.MemoryBytes = 19 * gib / 2
 				f.machine("n", "b", wantsRun, isRunning).Spec.MemoryBytes = 10 * gib
 			},
-			[]string{"machine-stays"},
+			[]string{"machine-not-moved"},
 		},
 		"stopped machine that no longer fits elsewhere restarts": {
 			func(f fixture) { leaving(f.machine("m", "a", wantsRun, isStopped)); f.dead("b") },
-			[]string{"m on a, epoch 3, move epoch 0", "machine-stays", "server-lost"},
+			[]string{"m on a, epoch 3, move epoch 0", "machine-not-moved", "server-lost"},
 		},
 		"capacity is reserved for moving machines": {
 			func(f fixture) {
 				leaving(f.machine("m", "a", wantsRun, isRunning)).Spec.MemoryBytes = 9 * gib
 				f.machine("n", "a", wantsRun, isRunning).Spec.MemoryBytes = 9 * gib
 			},
-			[]string{"machine-stays"},
+			[]string{"machine-not-moved"},
 		},
 		"machine stopped by the user is unassigned": {
 			func(f fixture) { leaving(f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_STOPPED, isStopped)) },

@@ -98,7 +98,7 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 				why = "the start deadline was missed"
 			}
 			next.RunStarted = timestamppb.New(p.now)
-			p.actJob(g, next, argonv1.Severity_SEVERITY_WARNING, "app-left-out", fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
+			p.actJob(g, next, argonv1.Severity_SEVERITY_WARNING, "app-run-skipped", fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
 			return true
 		}
 	}
@@ -110,7 +110,7 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 	}
 	next.Run++
 	next.RunStarted, next.RunEnded = timestamppb.New(p.now), nil
-	p.actJob(g, next, argonv1.Severity_SEVERITY_INFO, "app-begun", fmt.Sprintf("run %d started", next.GetRun()))
+	p.actJob(g, next, argonv1.Severity_SEVERITY_INFO, "app-started", fmt.Sprintf("run %d started", next.GetRun()))
 	return true
 }
 

@@ -59,7 +59,7 @@ func (p *Planner) preempt(o, to *argonv1.Machine) {
 	workload.RequestRestart(next.Assignment, p.now)
 	next.Assignment.Move.PreemptedBy = to.GetMeta().GetId()
 	message := fmt.Sprintf("is preempted by higher-priority %s", to.GetMeta().GetName())
-	p.putMachine(o, next, message, record.MachineEvent(o, argonv1.Severity_SEVERITY_WARNING, "machine-yields", message))
+	p.putMachine(o, next, message, record.MachineEvent(o, argonv1.Severity_SEVERITY_WARNING, "machine-preempted", message))
 }
 
 // unassignPreempted unassigns a preempted machine that has stopped. The machine is placed again

@@ -25,7 +25,7 @@ type Rotator struct {
 	Log   *slog.Logger
 }
 
-var keyPauses = backoff.Exponential{Initial: time.Second, Max: time.Minute}
+var retryBackoff = backoff.Exponential{Initial: time.Second, Max: time.Minute}
 
 // Run performs the steps of each requested rotation until ctx is done.
 func (m Rotator) Run(ctx context.Context) error {
@@ -37,7 +37,7 @@ func (m Rotator) Run(ctx context.Context) error {
 			if failures++; failures == 1 {
 				m.Log.Warn("secret key rotation failed; retrying", "err", err)
 			}
-			if err := keyPauses.Wait(ctx, failures); err != nil {
+			if err := retryBackoff.Wait(ctx, failures); err != nil {
 				return err
 			}
 			continue

@@ -79,9 +79,9 @@ func (c Candidate) Run(ctx context.Context, view *catalog.View, fn func(context.
 func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var looking sync.WaitGroup
-	defer looking.Wait()
-	looking.Go(func() {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() {
 		defer cancel()
 		for c.mayLead(view.State()) && backoff.Sleep(ctx, backoff.UntilNextTick(eligibilityInterval)) == nil {
 		}

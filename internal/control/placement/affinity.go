@@ -31,11 +31,11 @@ func keysOf(m *argonv1.Machine) [3]string {
 
 // groupFor returns the current group for a key, or nil if the key is empty.
 func (l *Ledger) groupFor(key string) *affinityGroup {
-	if a := l.alike[key]; a != nil || key == "" {
+	if a := l.groups[key]; a != nil || key == "" {
 		return a
 	}
 	a := &affinityGroup{spread: spread{zones: l.zones}, on: make([]int32, len(l.all))}
-	l.alike[key] = a
+	l.groups[key] = a
 	for m := range l.st.MachinesInGroup(key) {
 		l.countIn(a, m.GetAssignment().GetServerId(), 1)
 	}
@@ -44,11 +44,11 @@ func (l *Ledger) groupFor(key string) *affinityGroup {
 
 // count updates the group counts for a machine that is added (n = 1) or removed (n = -1).
 func (l *Ledger) count(m *argonv1.Machine, n int32) {
-	if len(l.alike) == 0 {
+	if len(l.groups) == 0 {
 		return
 	}
 	for _, key := range keysOf(m) {
-		if a := l.alike[key]; a != nil {
+		if a := l.groups[key]; a != nil {
 			l.countIn(a, m.GetAssignment().GetServerId(), n)
 		}
 	}
@@ -65,7 +65,7 @@ func (l *Ledger) countIn(a *affinityGroup, serverID string, n int32) {
 // is not compared with itself. The returned function restores it.
 func (l *Ledger) without(t *chooser) (back func()) {
 	count := func(n int32) {
-		for _, a := range []*affinityGroup{t.alike, t.company} {
+		for _, a := range []*affinityGroup{t.spreadGroup, t.colocateGroup} {
 			if a != nil && t.At != "" {
 				l.countIn(a, t.At, n)
 			}

@@ -33,7 +33,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if local != nil {
 		home := driver.Home(local)
 		none := localVolumeError(st, local)
-		if !Runs(st, home) {
+		if !CanRunWorkloads(st, home) {
 			none = fmt.Errorf("%w, which is not accepting machines", none)
 		}
 		add(none, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == home })

@@ -87,7 +87,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 		all = all[max(i, 0) : i+1]
 	}
 	kind, plain := d.refusalKey(only, must)
-	if err := l.refused[kind]; plain && err != nil && !Runs(l.st, d.At) {
+	if err := l.refused[kind]; plain && err != nil && !CanRunWorkloads(l.st, d.At) {
 		return "", err
 	}
 	take := l.chooser(&d)
@@ -95,7 +95,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	if i := l.at(d.First); i >= 0 && only == "" && take.fits(&l.all[i], must) {
 		return d.First, nil
 	}
-	if take.alike == nil && take.company == nil && len(d.ExternalBridges) == 0 { // Without groups or external bridges, volume locality is the top criterion, so try the servers with replicas first.
+	if take.spreadGroup == nil && take.colocateGroup == nil && len(d.ExternalBridges) == 0 { // Without groups or external bridges, volume locality is the top criterion, so try the servers with replicas first.
 		var near []candidate
 		for _, n := range take.near {
 			if n.place >= 0 && (only == "" || only == l.all[n.place].id()) {
@@ -144,7 +144,7 @@ type chooser struct {
 	near []nearby
 	not  []int
 	// spreadGroup is the workload's anti-affinity group, and colocateGroup is its affinity group.
-	alike, company *affinityGroup
+	spreadGroup, colocateGroup *affinityGroup
 }
 
 type nearby struct {
@@ -165,7 +165,7 @@ func (l *Ledger) chooser(d *Demand) *chooser {
 		c.not = append(c.not, l.at(id))
 	}
 	if d.On == "" {
-		c.alike, c.company = l.groupFor(cmp.Or(d.App, antiAffinityKey(d.AntiAffinity))), l.groupFor(affinityKey(d.Affinity))
+		c.spreadGroup, c.colocateGroup = l.groupFor(cmp.Or(d.App, antiAffinityKey(d.AntiAffinity))), l.groupFor(affinityKey(d.Affinity))
 	}
 	return c
 }
@@ -206,7 +206,7 @@ type rank struct {
 	crowding uint64
 	beside   int32
 	// colocated counts the members of the affinity group on the server.
-	company int32
+	colocated int32
 	// near is the size in bytes of the workload's volumes on the server, and load is the server's
 	// resulting utilization.
 	near uint64
@@ -221,8 +221,8 @@ func (r *rank) less(o *rank) bool {
 		return r.crowding < o.crowding
 	case r.beside != o.beside:
 		return r.beside < o.beside
-	case r.company != o.company:
-		return r.company > o.company
+	case r.colocated != o.colocated:
+		return r.colocated > o.colocated
 	case r.near != o.near:
 		return r.near > o.near
 	}
@@ -234,11 +234,11 @@ func (t *chooser) rank(c *candidate, r *rank) {
 	if len(t.ExternalBridges) > 0 {
 		r.lacks = lacks(c.server, t.ExternalBridges)
 	}
-	if t.alike != nil {
-		r.crowding, r.beside = t.alike.crowding(c.zone), t.alike.on[c.place]
+	if t.spreadGroup != nil {
+		r.crowding, r.beside = t.spreadGroup.crowding(c.zone), t.spreadGroup.on[c.place]
 	}
-	if t.company != nil {
-		r.company = t.company.on[c.place]
+	if t.colocateGroup != nil {
+		r.colocated = t.colocateGroup.on[c.place]
 	}
 	if len(t.near) > 0 {
 		r.near = 0

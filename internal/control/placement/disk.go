@@ -27,16 +27,16 @@ type Disks struct {
 	usage  *argonv1.Usage
 	// provisioned is the total size that the replicas may grow to, and incoming is the data still
 	// to be copied to them. Both are in bytes, by disk name.
-	promised, coming map[string]uint64
+	provisioned, incoming map[string]uint64
 }
 
 // DisksOf returns the current usage of a server's disks. usage may be newer than the usage in st.
 func DisksOf(st *catalog.State, s *argonv1.Server, usage *argonv1.Usage) *Disks {
-	d := &Disks{st: st, server: s, usage: usage, promised: map[string]uint64{}, coming: map[string]uint64{}}
+	d := &Disks{st: st, server: s, usage: usage, provisioned: map[string]uint64{}, incoming: map[string]uint64{}}
 	for v, r := range ReplicasOn(st, s.GetMeta().GetId()) {
 		if !record.AwaitsDisk(r) {
-			d.promised[record.DiskOf(r)] += v.GetSizeBytes()
-			d.coming[record.DiskOf(r)] += remainingCopyBytes(st, v, r)
+			d.provisioned[record.DiskOf(r)] += v.GetSizeBytes()
+			d.incoming[record.DiskOf(r)] += remainingCopyBytes(st, v, r)
 		}
 	}
 	return d
@@ -60,8 +60,8 @@ func ReplicasOn(st *catalog.State, serverID string) iter.Seq2[*argonv1.Volume, *
 // disk with the lowest combination of used space, provisioned space and I/O load.
 func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 	defer func() {
-		d.promised[name] += v.GetSizeBytes()
-		d.coming[name] += CopyBytes(d.st, v)
+		d.provisioned[name] += v.GetSizeBytes()
+		d.incoming[name] += CopyBytes(d.st, v)
 	}()
 	if !driver.Of(v).DataDisks {
 		return record.MainDisk
@@ -82,10 +82,10 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 // load scores a disk; lower is better. A disk that is always busy counts as 25% fuller.
 func (d *Disks) load(name string, v *argonv1.Volume) float64 {
 	u := record.DiskUsage(d.usage, name)
-	if u == nil || !hasFreeSpace(u, d.coming[name]+max(minReplicaBytes, CopyBytes(d.st, v))) {
+	if u == nil || !hasFreeSpace(u, d.incoming[name]+max(minReplicaBytes, CopyBytes(d.st, v))) {
 		return math.MaxFloat32
 	}
-	return fill(u, 0) + float64(d.promised[name]+v.GetSizeBytes())/float64(max(1, u.GetTotalBytes())) + float64(u.GetBusyPercent())/400
+	return fill(u, 0) + float64(d.provisioned[name]+v.GetSizeBytes())/float64(max(1, u.GetTotalBytes())) + float64(u.GetBusyPercent())/400
 }
 
 // fill returns the fraction of a disk that would be in use after adding more bytes.

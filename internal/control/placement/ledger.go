@@ -27,7 +27,7 @@ type Ledger struct {
 	// changed through the ledger since NewLedger or the last Follow.
 	touched, put map[string]part
 	// groups caches the affinity and anti-affinity groups by key.
-	alike map[string]*affinityGroup
+	groups map[string]*affinityGroup
 	// refused caches the demands that fit nowhere, until capacity is freed.
 	refused map[refusal]error
 }
@@ -42,7 +42,7 @@ const (
 
 // NewLedger returns a Ledger for st.
 func NewLedger(st *catalog.State) *Ledger {
-	return &Ledger{st: st, zones: &zones{}, touched: map[string]part{}, put: map[string]part{}, alike: map[string]*affinityGroup{}, refused: map[refusal]error{}}
+	return &Ledger{st: st, zones: &zones{}, touched: map[string]part{}, put: map[string]part{}, groups: map[string]*affinityGroup{}, refused: map[refusal]error{}}
 }
 
 // State returns the ledger's state, including the changes made through the ledger.
@@ -60,7 +60,7 @@ func (l *Ledger) Follow(st *catalog.State, changed iter.Seq[string]) {
 		l.touched[id] |= p
 	}
 	clear(l.put)
-	clear(l.alike)
+	clear(l.groups)
 	clear(l.refused)
 }
 
@@ -77,7 +77,7 @@ func (l *Ledger) Fork() *Ledger {
 func (l *Ledger) ForkTo(st *catalog.State) *Ledger {
 	return &Ledger{
 		st: st.Clone(), all: slices.Clone(l.all), zones: l.zones.clone(),
-		touched: maps.Clone(l.touched), put: maps.Clone(l.put), alike: map[string]*affinityGroup{}, refused: map[refusal]error{},
+		touched: maps.Clone(l.touched), put: maps.Clone(l.put), groups: map[string]*affinityGroup{}, refused: map[refusal]error{},
 	}
 }
 
@@ -167,7 +167,7 @@ type candidate struct {
 	cpus         uint32
 	memory, disk uint64
 	// incoming is the data still to be copied to the server's disks, in bytes.
-	coming uint64
+	incoming uint64
 	// perCPU and perByte are the fractions of the server that one overcommitted CPU and one byte of
 	// memory represent.
 	perCPU, perByte float64
@@ -232,7 +232,7 @@ func (l *Ledger) number() {
 	for i := range l.all {
 		l.all[i].place = int32(i)
 	}
-	clear(l.alike)
+	clear(l.groups)
 }
 
 // account computes a server's free capacity.
@@ -244,7 +244,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, record.HasCapability(s, record.CapNetworks), record.HasCapability(s, record.CapContainers)
 		p = partCompute | partStorage
 	}
-	c.runs, c.keeps = Runs(l.st, id), Keeps(l.st, id)
+	c.runs, c.keeps = CanRunWorkloads(l.st, id), CanStoreData(l.st, id)
 	if p&partCompute != 0 && !c.runs && !Alive(l.st, id) { // The server is down and accepts no workloads, so do not recompute its capacity each time one of its machines leaves.
 		c.cpus, c.memory, c.running, c.ram, c.perCPU, c.perByte = 0, 0, 0, 0, 0, 0
 	} else if p&partCompute != 0 {
@@ -257,8 +257,8 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	if p&partStorage != 0 {
 		size := float64(max(1, have.GetDiskBytes()))
 		coming := incomingBytes(l.st, id)
-		c.disk, c.coming = freeStorage(s, coming), coming
+		c.disk, c.incoming = freeStorage(s, coming), coming
 		c.full = float64(s.GetUsed().GetDiskBytes()+coming) / size
-		c.promised = float64(promisedDisk(l.st, id)) / size
+		c.promised = float64(provisionedDisk(l.st, id)) / size
 	}
 }

@@ -27,7 +27,7 @@ func Alive(st *catalog.State, serverID string) bool {
 // grow to that size. Disk overcommit is unlimited.
 func Allocated(st *catalog.State, serverID string) *argonv1.Resources {
 	cpus, memory := allocatedCompute(st, st.Servers.Get(serverID), serverID)
-	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: promisedDisk(st, serverID)}
+	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: provisionedDisk(st, serverID)}
 }
 
 func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cpus uint32, memory uint64) {
@@ -40,7 +40,7 @@ func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cp
 
 // provisionedDisk returns the disk space provisioned on a server: the full sizes of its replicas
 // and image copies.
-func promisedDisk(st *catalog.State, serverID string) (sum uint64) {
+func provisionedDisk(st *catalog.State, serverID string) (sum uint64) {
 	for v := range ReplicasOn(st, serverID) {
 		sum += v.GetSizeBytes()
 	}
@@ -93,12 +93,12 @@ func saturatingSub[T uint32 | uint64](have T, parts ...T) T {
 
 // CanRunWorkloads reports whether a server accepts workloads, capacity permitting: it holds its
 // lease, has the required role, and is not drained.
-func Runs(st *catalog.State, serverID string) bool {
+func CanRunWorkloads(st *catalog.State, serverID string) bool {
 	return Alive(st, serverID) && record.AcceptsWorkloads(st.Servers.Get(serverID))
 }
 
 // CanStoreData is like CanRunWorkloads, for replicas and images.
-func Keeps(st *catalog.State, serverID string) bool {
+func CanStoreData(st *catalog.State, serverID string) bool {
 	return Alive(st, serverID) && record.AcceptsData(st.Servers.Get(serverID))
 }
 

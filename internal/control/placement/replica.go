@@ -155,7 +155,7 @@ func (p *replicaChooser) fits(c *candidate, i int) bool {
 // instead of filling a disk.
 func (p *replicaChooser) hasDisk(c *candidate) bool {
 	return record.AnyDisk(c.server, func(d *argonv1.Disk) bool {
-		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasFreeSpace(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.coming+p.minFreeBytes()))
+		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasFreeSpace(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.incoming+p.minFreeBytes()))
 	})
 }
 

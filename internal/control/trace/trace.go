@@ -91,8 +91,8 @@ func (w *walk) begin() bool {
 		return w.viaFloatingIP(a)
 	}
 	for _, p := range w.attachments(w.From) {
-		if found, goesOn := w.within(p); found {
-			return goesOn
+		if found, continues := w.within(p); found {
+			return continues
 		}
 	}
 	return w.outside()

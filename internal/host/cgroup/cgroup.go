@@ -190,7 +190,7 @@ func (t *Tree) createV2(own, name string) {
 	if !hasController(own, cpu) && !hasController(own, memory) && !hasController(own, pidsController) {
 		return
 	}
-	if err := vacate(own, name); err != nil {
+	if err := moveToLeaf(own, name); err != nil {
 		t.reason = err.Error()
 		return
 	}
@@ -217,7 +217,7 @@ func (t *Tree) limiters() map[string]*bool {
 // The move is needed because only a cgroup without processes can delegate controllers. The kernel
 // would still accept the cpu controller, but would then refuse to add processes to the children.
 // The root cgroup is exempt from this rule.
-func vacate(own, name string) error {
+func moveToLeaf(own, name string) error {
 	if _, err := os.Stat(filepath.Join(own, "cgroup.type")); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}

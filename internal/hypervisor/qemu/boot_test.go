@@ -21,7 +21,7 @@ import (
 )
 
 // attachVolume adds another volume with the given content to the guest's spec.
-func (w *fixture) medium(bus hypervisor.Bus, content []byte) *hypervisor.Disk {
+func (w *fixture) attachVolume(bus hypervisor.Bus, content []byte) *hypervisor.Disk {
 	w.t.Helper()
 	d := hypervisor.Disk{Slot: len(w.spec.Disks), Bus: bus, Socket: filepath.Join(w.dir, string(bus)), Export: "m"}
 	other := &fixture{t: w.t, disk: volumetest.New(int64(len(content)>>20+2)<<20, 1), spec: hypervisor.Spec{Disks: []hypervisor.Disk{d}}}
@@ -47,7 +47,7 @@ func TestBootOrder(t *testing.T) {
 			w := newFixture(t)
 			w.spec.Model = c.model
 			w.spec.Model.FloppyDrive = true
-			floppy := w.medium(hypervisor.FloppyDrive, bytes.Replace(testBootSector(), []byte("booted"), []byte("floppy"), 1))
+			floppy := w.attachVolume(hypervisor.FloppyDrive, bytes.Replace(testBootSector(), []byte("booted"), []byte("floppy"), 1))
 			floppy.Bytes = 1440 << 10
 			g := w.start()
 			console := openConsole(t, g)
@@ -69,7 +69,7 @@ func TestMemtest(t *testing.T) {
 	}
 	w := newFixture(t)
 	w.spec.Model = hypervisor.Model{CDDrive: true, BootOnce: hypervisor.FromCD, Plain: true, Pointer: hypervisor.PS2, Display: hypervisor.Cirrus}
-	w.medium(hypervisor.CDDrive, cd)
+	w.attachVolume(hypervisor.CDDrive, cd)
 	g := w.start()
 	for deadline := time.Now().Add(3 * testTimeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		screen := must1(png.Decode(bytes.NewReader(must1(g.Screenshot(t.Context())))))
@@ -87,7 +87,7 @@ func TestTPMStatePersists(t *testing.T) {
 		t.Skip("needs swtpm: ", err)
 	}
 	w := newFixture(t)
-	store := w.medium(hypervisor.TPMStore, make([]byte, 512))
+	store := w.attachVolume(hypervisor.TPMStore, make([]byte, 512))
 	g := w.start()
 	openConsole(t, g).expect("booted")
 	v := must1(nbdclient.Dial(t.Context(), store.Socket, nbdclient.Options{Export: store.Export}))

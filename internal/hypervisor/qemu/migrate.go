@@ -234,13 +234,13 @@ func (g *guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
 	if t, err := g.await(ctx, "completed", nil); err != nil {
 		return t, err
 	}
-	return g.settled(ctx)
+	return g.awaitFinalized(ctx)
 }
 
 // awaitFinalized waits until QEMU has finalized a completed migration. The guest's run state
 // changes, and the timing statistics become final, only at that point (migration_iteration_finish
 // in migration/migration.c). QEMU sends no event for this.
-func (g *guest) settled(ctx context.Context) (hypervisor.Transfer, error) {
+func (g *guest) awaitFinalized(ctx context.Context) (hypervisor.Transfer, error) {
 	for {
 		s, err := g.Status(ctx)
 		if err != nil {
@@ -312,7 +312,7 @@ func (g *guest) resumeAfterAbort(ctx context.Context, m *migration) error {
 		return nil
 	}
 	// QEMU reports a failure before it has changed the guest's run state.
-	if _, err := g.settled(ctx); err != nil {
+	if _, err := g.awaitFinalized(ctx); err != nil {
 		return err
 	}
 	s, err := g.Status(ctx)

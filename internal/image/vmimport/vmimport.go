@@ -59,9 +59,9 @@ func newMachine() *Machine { return &Machine{Spec: &argonv1.MachineSpec{}} }
 // step.
 //
 // A Proxmox VE, libvirt or Incus definition is passed to convert.
-func Open(ctx context.Context, paths []string, scratch string, say func(string), convert Converter) (*Machine, error) {
+func Open(ctx context.Context, paths []string, scratch string, progress func(string), convert Converter) (*Machine, error) {
 	m := newMachine()
-	m.scratch, m.progress, m.converter = scratch, say, convert
+	m.scratch, m.progress, m.converter = scratch, progress, convert
 	files, err := m.open(paths)
 	if err == nil {
 		err = m.read(ctx, files)

@@ -17,10 +17,10 @@ import (
 )
 
 // newFloatingIPEnv6 is like newFloatingIPEnv, but the floating IP and the machine use IPv6.
-func newOffice6(t *testing.T, ports ...layout.FloatingIPPort) *office {
-	o := newOffice(t, ports...)
+func newFloatingIPEnv6(t *testing.T, ports ...layout.FloatingIPPort) *floatingIPEnv {
+	o := newFloatingIPEnv(t, ports...)
 	o.machine, o.subnet = newGuest(t, "web", "52:54:00:00:00:02", "fd07::2"), subnet6
-	o.site, o.caller = netip.MustParseAddr("2001:db8:91::50"), netip.MustParseAddr("2001:db8:91::fe")
+	o.floatingIP, o.clientIP = netip.MustParseAddr("2001:db8:91::50"), netip.MustParseAddr("2001:db8:91::fe")
 	o.client.Do(networktest.End{Name: "lan0", Address: "2001:db8:91::fe/64"}.Up)
 	for i, own := range []string{"2001:db8:91::1/64", "2001:db8:91::2/64"} {
 		o.servers[i].Do(networktest.End{Name: "br0", Address: own}.Up)
@@ -30,33 +30,33 @@ func newOffice6(t *testing.T, ports ...layout.FloatingIPPort) *office {
 }
 
 // responders6 is the IPv6 version of responders.
-func (o *office) responders6() []string {
+func (o *floatingIPEnv) responders6() []string {
 	o.t.Helper()
-	everybody, err := ndp.SolicitedNodeMulticast(o.site)
+	everybody, err := ndp.SolicitedNodeMulticast(o.floatingIP)
 	if err != nil {
 		o.t.Fatal(err)
 	}
 	return o.solicit(everybody)
 }
 
-func (o *office) solicit(whom netip.Addr) (from []string) {
+func (o *floatingIPEnv) solicit(whom netip.Addr) (from []string) {
 	o.t.Helper()
 	o.client.Do(func() error {
 		device, err := net.InterfaceByName("lan0")
 		if err != nil {
 			return err
 		}
-		conn, _, err := ndp.Listen(device, ndp.Addr(o.caller.String()))
+		conn, _, err := ndp.Listen(device, ndp.Addr(o.clientIP.String()))
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		ask := &ndp.NeighborSolicitation{TargetAddress: o.site, Options: []ndp.Option{&ndp.LinkLayerAddress{Direction: ndp.Source, Addr: device.HardwareAddr}}}
+		ask := &ndp.NeighborSolicitation{TargetAddress: o.floatingIP, Options: []ndp.Option{&ndp.LinkLayerAddress{Direction: ndp.Source, Addr: device.HardwareAddr}}}
 		err = errors.Join(conn.SetReadDeadline(time.Now().Add(300*time.Millisecond)), conn.WriteTo(ask, nil, whom))
 		for err == nil {
 			var m ndp.Message
 			m, _, _, err = conn.ReadFrom()
-			if a, ok := m.(*ndp.NeighborAdvertisement); ok && a.Solicited && a.TargetAddress == o.site {
+			if a, ok := m.(*ndp.NeighborAdvertisement); ok && a.Solicited && a.TargetAddress == o.floatingIP {
 				mac := "" // a reply to a unicast solicitation omits the link-layer address
 				if len(a.Options) > 0 {
 					mac = a.Options[0].(*ndp.LinkLayerAddress).Addr.String()
@@ -72,20 +72,20 @@ func (o *office) solicit(whom netip.Addr) (from []string) {
 	return from
 }
 
-func TestFloatingIPFollowsMachineIPv6(t *testing.T) { testFollowsMachine(t, newOffice6(t)) }
+func TestFloatingIPFollowsMachineIPv6(t *testing.T) { testFollowsMachine(t, newFloatingIPEnv6(t)) }
 
 func TestFloatingIPPortsIPv6(t *testing.T) {
-	testForwardedPorts(t, newOffice6(t, forwardedPorts...), "fd07::3")
+	testForwardedPorts(t, newFloatingIPEnv6(t, forwardedPorts...), "fd07::3")
 }
 
-func TestLeaseExpiryIPv6(t *testing.T) { testLeaseExpiry(t, newOffice6(t)) }
+func TestLeaseExpiryIPv6(t *testing.T) { testLeaseExpiry(t, newFloatingIPEnv6(t)) }
 
 // TestUnicastSolicitation checks that the server, not the machine, answers the unicast
 // solicitations with which a neighbour confirms reachability.
 func TestUnicastSolicitation(t *testing.T) {
-	o := newOffice6(t)
+	o := newFloatingIPEnv6(t)
 	o.startOn(0)
-	if from := o.solicit(o.site); !slices.Contains(from, "") {
+	if from := o.solicit(o.floatingIP); !slices.Contains(from, "") {
 		t.Errorf("got replies %v, want one to the unicast solicitation", from)
 	}
 }
@@ -93,7 +93,7 @@ func TestUnicastSolicitation(t *testing.T) {
 // TestStaleProxyEntries checks that a restarted daemon deletes the proxy NDP entry of a machine
 // that exited in the meantime, and keeps entries that others created.
 func TestStaleProxyEntries(t *testing.T) {
-	o := newOffice6(t)
+	o := newFloatingIPEnv6(t)
 	o.startOn(0)
 	s := o.servers[0]
 	other := &netlink.Neigh{Flags: netlink.NTF_PROXY, IP: net.ParseIP("2001:db8:91::77")}
@@ -109,7 +109,7 @@ func TestStaleProxyEntries(t *testing.T) {
 	s.fabric.kernel = newKernel(s.fabric.kernel.handle, "192.0.2.1", "192.0.2.1")
 	o.applyOn(0, false)
 	s.Do(func() error {
-		told, err := s.fabric.kernel.removeStaleProxies(map[netip.Addr]bool{o.site: true})
+		told, err := s.fabric.kernel.removeStaleProxies(map[netip.Addr]bool{o.floatingIP: true})
 		if len(told) > 0 {
 			t.Errorf("stale proxy NDP entries remain: %v", told)
 		}

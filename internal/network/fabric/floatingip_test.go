@@ -22,22 +22,22 @@ import (
 
 // floatingIPEnv is a test topology for floating IPs: an external LAN with one client, and two
 // servers that host machines in an Argon network.
-type office struct {
-	t       *testing.T
-	client  *networktest.Host
-	servers []*server
-	leads   []*filter.FloatingIPs
-	machine *guest
-	subnet  netip.Prefix
+type floatingIPEnv struct {
+	t          *testing.T
+	client     *networktest.Host
+	servers    []*server
+	forwarders []*filter.FloatingIPs
+	machine    *guest
+	subnet     netip.Prefix
 	// floatingIP is the machine's floating IP, and clientIP is the client's address.
-	site, caller netip.Addr
-	ports        []layout.FloatingIPPort
+	floatingIP, clientIP netip.Addr
+	ports                []layout.FloatingIPPort
 }
 
-func newOffice(t *testing.T, ports ...layout.FloatingIPPort) *office {
-	o := &office{
+func newFloatingIPEnv(t *testing.T, ports ...layout.FloatingIPPort) *floatingIPEnv {
+	o := &floatingIPEnv{
 		t: t, client: networktest.NewHost(t), machine: newGuest(t, "web", "52:54:00:00:00:02", "10.7.0.2"), subnet: subnet,
-		site: netip.MustParseAddr("10.91.0.50"), caller: netip.MustParseAddr("10.91.0.254"), ports: ports,
+		floatingIP: netip.MustParseAddr("10.91.0.50"), clientIP: netip.MustParseAddr("10.91.0.254"), ports: ports,
 	}
 	createBridge(o.client, "lan0", "10.91.0.254/24")
 	for i, name := range []string{"s1", "s2"} {
@@ -48,7 +48,7 @@ func newOffice(t *testing.T, ports ...layout.FloatingIPPort) *office {
 		join(s.Host, "eth1", "br0")
 		s.fabric.opts.Protect, s.fabric.opts.ForwardFloatingIPs = filter.Apply, leads.Apply
 		s.Do(func() error { return leads.Extend(boottime.Now() + time.Hour) })
-		o.servers, o.leads = append(o.servers, s), append(o.leads, leads)
+		o.servers, o.forwarders = append(o.servers, s), append(o.forwarders, leads)
 		o.applyOn(i, false)
 	}
 	return o
@@ -77,12 +77,12 @@ func join(h *networktest.Host, port, bridge string) {
 }
 
 // applyOn applies the network on a server. here selects whether the machine is local to it.
-func (o *office) applyOn(server int, here bool) {
+func (o *floatingIPEnv) applyOn(server int, here bool) {
 	n := layout.Network{ID: "shop", Name: "shop", Number: 1, NAT: true, Subnets: []netip.Prefix{o.subnet}}
 	m, tap := o.machine.Member, layout.TapName(o.machine.Machine, o.machine.MAC)
 	if m.Local = here; here {
 		m.Tap = tap
-		n.FloatingIPs = []layout.FloatingIP{{Name: "site", IP: o.site, Bridge: "br0", Machine: "web", To: m.Addresses[0], Tap: tap, Ports: o.ports}}
+		n.FloatingIPs = []layout.FloatingIP{{Name: "site", IP: o.floatingIP, Bridge: "br0", Machine: "web", To: m.Addresses[0], Tap: tap, Ports: o.ports}}
 	} else {
 		m.Endpoint = netip.AddrFrom4([4]byte{192, 0, 2, byte(2 - server)}) // the other server
 	}
@@ -92,16 +92,16 @@ func (o *office) applyOn(server int, here bool) {
 
 // startOn starts the machine on a server, and applies the network there with the machine as a local
 // member.
-func (o *office) startOn(server int) {
+func (o *floatingIPEnv) startOn(server int) {
 	o.machine.start(o.servers[server])
 	o.machine.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: ipam.Gateway(o.subnet).AsSlice()}) })
 	o.applyOn(server, true)
 }
 
 // responders returns the MAC addresses that reply when the client resolves the floating IP.
-func (o *office) responders() (from []string) {
+func (o *floatingIPEnv) responders() (from []string) {
 	o.t.Helper()
-	if o.site.Is6() {
+	if o.floatingIP.Is6() {
 		return o.responders6()
 	}
 	o.client.Do(func() error {
@@ -115,7 +115,7 @@ func (o *office) responders() (from []string) {
 			return err
 		}
 		defer unix.Close(socket)
-		ask := slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, device.HardwareAddr, []byte{10, 91, 0, 254}, make([]byte, 6), o.site.AsSlice())
+		ask := slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, device.HardwareAddr, []byte{10, 91, 0, 254}, make([]byte, 6), o.floatingIP.AsSlice())
 		err = errors.Join(
 			unix.SetsockoptTimeval(socket, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 300_000}),
 			unix.Bind(socket, &unix.SockaddrLinklayer{Protocol: arp, Ifindex: device.Index}),
@@ -123,7 +123,7 @@ func (o *office) responders() (from []string) {
 		// A read with SO_RCVTIMEO is not restarted after a signal (signal(7)).
 		for buf := make([]byte, 100); err == nil || errors.Is(err, unix.EINTR); {
 			var n int
-			if n, _, err = unix.Recvfrom(socket, buf, 0); err == nil && n >= 28 && buf[7] == 2 && slices.Equal(buf[14:18], o.site.AsSlice()) {
+			if n, _, err = unix.Recvfrom(socket, buf, 0); err == nil && n >= 28 && buf[7] == 2 && slices.Equal(buf[14:18], o.floatingIP.AsSlice()) {
 				from = append(from, net.HardwareAddr(buf[8:14]).String())
 			}
 		}
@@ -135,7 +135,7 @@ func (o *office) responders() (from []string) {
 	return from
 }
 
-func (o *office) wantResponder(by int, when string) {
+func (o *floatingIPEnv) wantResponder(by int, when string) {
 	o.t.Helper()
 	var want []string
 	if by >= 0 {
@@ -174,9 +174,9 @@ func checkEcho(t *testing.T, conn net.Conn, when string) {
 // TestFloatingIPFollowsMachine checks that a connection to a floating IP survives every migration
 // of its machine, that two servers never answer for the address, and that the machine sees the
 // client's address.
-func TestFloatingIPFollowsMachine(t *testing.T) { testFollowsMachine(t, newOffice(t)) }
+func TestFloatingIPFollowsMachine(t *testing.T) { testFollowsMachine(t, newFloatingIPEnv(t)) }
 
-func testFollowsMachine(t *testing.T, o *office) {
+func testFollowsMachine(t *testing.T, o *floatingIPEnv) {
 	o.wantResponder(-1, "before the machine starts")
 	o.startOn(0)
 	o.wantResponder(0, "while the machine runs")
@@ -186,7 +186,7 @@ func testFollowsMachine(t *testing.T, o *office) {
 		return err
 	})
 	defer ln.Close()
-	conn, err := dial(o.client, "tcp", netip.AddrPortFrom(o.site, 7).String(), 30*time.Second)
+	conn, err := dial(o.client, "tcp", netip.AddrPortFrom(o.floatingIP, 7).String(), 30*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -197,7 +197,7 @@ func testFollowsMachine(t *testing.T, o *office) {
 	}
 	defer there.Close()
 	go func() { _, _ = io.Copy(there, there) }()
-	if from := there.RemoteAddr().(*net.TCPAddr).IP.String(); from != o.caller.String() {
+	if from := there.RemoteAddr().(*net.TCPAddr).IP.String(); from != o.clientIP.String() {
 		t.Errorf("the machine sees client address %s", from)
 	}
 	checkEcho(t, conn, "before migration")
@@ -223,12 +223,12 @@ func testFollowsMachine(t *testing.T, o *office) {
 		return err
 	})
 	defer ln.Close()
-	calls, err := dial(o.machine.Host, "tcp", netip.AddrPortFrom(o.caller, 8).String(), 30*time.Second)
+	calls, err := dial(o.machine.Host, "tcp", netip.AddrPortFrom(o.clientIP, 8).String(), 30*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer calls.Close()
-	if heard, err := ln.Accept(); err != nil || heard.RemoteAddr().(*net.TCPAddr).IP.String() != o.site.String() {
+	if heard, err := ln.Accept(); err != nil || heard.RemoteAddr().(*net.TCPAddr).IP.String() != o.floatingIP.String() {
 		t.Errorf("outbound connection came from %v, err = %v", heard.RemoteAddr(), err)
 	}
 	o.machine.stop()
@@ -238,7 +238,7 @@ func testFollowsMachine(t *testing.T, o *office) {
 // TestFloatingIPAfterAbortedMigration checks that a server answers for the address again if the
 // machine stays after all, even though the networks are unchanged.
 func TestFloatingIPAfterAbortedMigration(t *testing.T) {
-	o := newOffice(t)
+	o := newFloatingIPEnv(t)
 	o.startOn(0)
 	s, changed := o.servers[0], make(chan struct{})
 	networks := s.fabric.opts.Networks
@@ -264,22 +264,22 @@ func TestFloatingIPAfterAbortedMigration(t *testing.T) {
 
 // TestLeaseExpiry checks that a server whose lease has expired neither answers for nor announces a
 // floating IP, without any action by its daemon.
-func TestLeaseExpiry(t *testing.T) { testLeaseExpiry(t, newOffice(t)) }
+func TestLeaseExpiry(t *testing.T) { testLeaseExpiry(t, newFloatingIPEnv(t)) }
 
-func testLeaseExpiry(t *testing.T, o *office) {
+func testLeaseExpiry(t *testing.T, o *floatingIPEnv) {
 	o.startOn(0)
-	s, leads := o.servers[0], o.leads[0]
+	s, leads := o.servers[0], o.forwarders[0]
 	s.Do(func() error { return leads.Limit(boottime.Now() + time.Second) })
 	o.wantResponder(0, "while the lease is valid")
 	time.Sleep(time.Second)
 	o.wantResponder(-1, "after the lease expires")
-	heard := o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.site) }) })
+	heard := o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.floatingIP) }) })
 	if heard {
 		t.Error("the server announced the address after its lease expired")
 	}
 	s.Do(func() error { return leads.Extend(boottime.Now() + time.Hour) })
 	o.wantResponder(0, "with a new lease")
-	if !o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.site) }) }) {
+	if !o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.floatingIP) }) }) {
 		t.Error("the server did not announce the address")
 	}
 	// A restarted daemon adopts the existing rules, and its first lease may be shorter.
@@ -302,10 +302,10 @@ func testLeaseExpiry(t *testing.T, o *office) {
 
 // receivesAnnouncement reports whether the client updates its neighbour entry for the floating IP
 // when the given function runs.
-func (o *office) receivesAnnouncement(while func()) bool {
+func (o *floatingIPEnv) receivesAnnouncement(while func()) bool {
 	o.t.Helper()
 	var l netlink.Link
-	entry := &netlink.Neigh{IP: o.site.AsSlice(), State: netlink.NUD_STALE, HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 9}}
+	entry := &netlink.Neigh{IP: o.floatingIP.AsSlice(), State: netlink.NUD_STALE, HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 9}}
 	o.client.Do(func() (err error) {
 		if l, err = netlink.LinkByName("lan0"); err == nil {
 			entry.LinkIndex = l.Attrs().Index
@@ -335,12 +335,12 @@ func (o *office) receivesAnnouncement(while func()) bool {
 // exposes none of the server's own ports. The forwarded ports are also reachable from the servers
 // and from other machines in the same network.
 func TestFloatingIPPorts(t *testing.T) {
-	testForwardedPorts(t, newOffice(t, forwardedPorts...), "10.7.0.3")
+	testForwardedPorts(t, newFloatingIPEnv(t, forwardedPorts...), "10.7.0.3")
 }
 
 var forwardedPorts = []layout.FloatingIPPort{{Number: 7}, {Number: 53, UDP: true}}
 
-func testForwardedPorts(t *testing.T, o *office, other string) {
+func testForwardedPorts(t *testing.T, o *floatingIPEnv, other string) {
 	o.startOn(0)
 	s := o.servers[0]
 	for _, at := range []struct {
@@ -377,19 +377,19 @@ func testForwardedPorts(t *testing.T, o *office, other string) {
 	n.Members = append(slices.Clone(n.Members), member)
 	s.apply(n)
 	for who, h := range map[string]*networktest.Host{"a client": o.client, "a machine of the same network": neighbour.Host, "the server": s.Host, "another server": o.servers[1].Host} {
-		conn, err := dial(h, "tcp", netip.AddrPortFrom(o.site, 7).String(), 10*time.Second)
+		conn, err := dial(h, "tcp", netip.AddrPortFrom(o.floatingIP, 7).String(), 10*time.Second)
 		if err != nil {
 			t.Errorf("%s cannot reach the forwarded port: %v", who, err)
 			continue
 		}
 		checkEcho(t, conn, who)
 		_ = conn.Close()
-		if conn, err := dial(h, "tcp", netip.AddrPortFrom(o.site, 9).String(), 500*time.Millisecond); err == nil {
+		if conn, err := dial(h, "tcp", netip.AddrPortFrom(o.floatingIP, 9).String(), 500*time.Millisecond); err == nil {
 			_ = conn.Close()
 			t.Errorf("%s reached a port that is not forwarded", who)
 		}
 	}
-	conn, err := dial(o.client, "udp", netip.AddrPortFrom(o.site, 53).String(), time.Second)
+	conn, err := dial(o.client, "udp", netip.AddrPortFrom(o.floatingIP, 53).String(), time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -57,7 +57,7 @@ func isOwn(l netlink.Link, mark string) bool {
 }
 
 // hasLeftoverDevices reports whether an earlier daemon of this server left devices behind.
-func leftovers(serverID string) bool {
+func hasLeftoverDevices(serverID string) bool {
 	list, err := retryDump(netlink.LinkList)
 	return err == nil && slices.ContainsFunc(list, func(l netlink.Link) bool { return isOwn(l, layout.Mark(serverID)) })
 }

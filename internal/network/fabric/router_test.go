@@ -17,7 +17,7 @@ import (
 // TestRoutedAddress checks that a floating IP that routers forward to a server does not have to be
 // in any of the server's subnets.
 func TestRoutedAddress(t *testing.T) {
-	o := newOffice(t)
+	o := newFloatingIPEnv(t)
 	o.startOn(0)
 	o.machine.Do(func() error {
 		ln, err := net.Listen("tcp", ":7")

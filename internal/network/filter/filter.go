@@ -167,7 +167,7 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 	if err != nil {
 		return err
 	}
-	flood, err := floods(c, t, networks, host)
+	flood, err := floodRules(c, t, networks, host)
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ const (
 // DHCP requests and router solicitations, and its DNS queries to the gateway. The unmanaged
 // condition matches NICs on bridged networks with unmanaged addresses. DHCP is not limited there,
 // because the workload may be that network's DHCP server or relay.
-func floods(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged exprs) ([]exprs, error) {
+func floodRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged exprs) ([]exprs, error) {
 	tooManyARP, errARP := overRate(c, t, "asked", arpPerSecond, arpBurst)
 	tooManyDHCP, errDHCP := overRate(c, t, "dhcp_rate", dhcpPerSecond, dhcpBurst)
 	tooManyDNS, errDNS := overRate(c, t, "dns_rate", dnsPerSecond, dnsBurst)

@@ -97,7 +97,7 @@ func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 		err = errors.New("another server has adopted the disk")
 	}
 	if err == nil {
-		err = d.enlist(a)
+		err = d.saveEntry(a)
 	}
 	if err != nil {
 		a.unmount()

@@ -96,8 +96,8 @@ func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.
 			return 0, fmt.Errorf("directory contains %.40q: specify an empty directory or the root of an Argon disk", e.Name())
 		}
 	}
-	_, total, errRoom := host.DiskSpace(path)
-	return int64(total), cmp.Or(err, errRoom)
+	_, total, errSpace := host.DiskSpace(path)
+	return int64(total), cmp.Or(err, errSpace)
 }
 
 // Add attaches the device or directory at path, which must pass Inspect. An empty device is
@@ -163,12 +163,12 @@ func (d *Disks) prepare(ctx context.Context, a *diskEntry, found *argonv1.AddDis
 	if err := os.MkdirAll(a.volumes(), 0o700); err != nil {
 		return err
 	}
-	return d.enlist(*a)
+	return d.saveEntry(*a)
 }
 
 // saveEntry writes a disk's label and stores its entry in the disk list, replacing any earlier
 // entry for the same disk.
-func (d *Disks) enlist(a diskEntry) error {
+func (d *Disks) saveEntry(a diskEntry) error {
 	if err := d.writeLabel(a); err != nil {
 		return err
 	}

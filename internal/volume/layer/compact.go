@@ -278,7 +278,7 @@ func (f *Files) DropLayer() error {
 	}
 	upper := c.layers[i+1]
 	next := newChain(entries, slices.Delete(slices.Clone(c.layers), i+1, i+2), slices.Delete(slices.Clone(c.slots), i+1, i+2), c.base, c.stamps, c.where)
-	f.replace(next.simplest())
+	f.replace(next.withoutUnneededMap())
 	f.compacting = cursor{}
 	_ = upper.close()
 	// The next Open deletes any leftover files.
@@ -289,7 +289,7 @@ func (f *Files) DropLayer() error {
 
 // withoutUnneededMap returns the chain without its block map if there is only one layer and no
 // base. Otherwise it returns c.
-func (c *chain) simplest() *chain {
+func (c *chain) withoutUnneededMap() *chain {
 	if len(c.layers) > 1 || c.based() {
 		return c
 	}

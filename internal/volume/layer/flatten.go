@@ -153,7 +153,7 @@ func (f *Files) DropBase() error {
 		return err
 	}
 	next := newChain(c.entries, c.layers, c.slots, &lazyBase{}, c.stamps, c.where)
-	f.replace(next.simplest())
+	f.replace(next.withoutUnneededMap())
 	f.flattening = cursor{}
 	_ = c.base.close() // no longer in use
 	return nil

@@ -86,27 +86,27 @@ func differs(pair [2]*model) string {
 }
 
 // blockingSyncFS is a file system that can block the syncs of data files.
-type gate struct {
+type blockingSyncFS struct {
 	layer.OS
 	mu      sync.Mutex
 	closed  chan struct{} // if not nil, syncs block until it is closed
 	waiting chan struct{} // receives one value per blocked sync
 }
 
-func (g *gate) Open(name string, create bool) (layer.File, error) {
+func (g *blockingSyncFS) Open(name string, create bool) (layer.File, error) {
 	f, err := g.OS.Open(name, create)
 	if err != nil || !strings.HasSuffix(name, ".data") {
 		return f, err
 	}
-	return gated{f, g}, nil
+	return blockingSyncFile{f, g}, nil
 }
 
-type gated struct {
+type blockingSyncFile struct {
 	layer.File
-	g *gate
+	g *blockingSyncFS
 }
 
-func (f gated) Sync() error {
+func (f blockingSyncFile) Sync() error {
 	f.g.mu.Lock()
 	closed := f.g.closed
 	f.g.mu.Unlock()
@@ -120,7 +120,7 @@ func (f gated) Sync() error {
 // Reads and writes continue while compaction waits for the disk. Only writes to the blocks being
 // moved wait.
 func TestCompactionDoesNotBlockIO(t *testing.T) {
-	g := &gate{waiting: make(chan struct{}, 1)}
+	g := &blockingSyncFS{waiting: make(chan struct{}, 1)}
 	must := orFatal(t)
 	f := openNew(t, g, 8<<20)
 	write := func(b byte, off int64) {

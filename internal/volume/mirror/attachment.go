@@ -101,7 +101,7 @@ type Group interface {
 const tick = 100 * time.Millisecond
 
 // proposeBackoff is the backoff between attempts to update the record.
-var proposePauses = backoff.Exponential{Initial: tick, Max: 2 * time.Second}
+var proposeBackoff = backoff.Exponential{Initial: tick, Max: 2 * time.Second}
 
 // ErrAbandoned is the error of an attachment that ended uncleanly.
 var ErrAbandoned = errors.New("attachment was abandoned")
@@ -416,7 +416,7 @@ func (a *Attachment) propose(p Proposal) {
 			return
 		}
 		a.log.Warn("catalog update failed; writes that need an in-sync set change are blocked", "err", err)
-		if proposePauses.Wait(a.ctx, failures) != nil {
+		if proposeBackoff.Wait(a.ctx, failures) != nil {
 			return
 		}
 	}

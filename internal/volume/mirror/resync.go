@@ -77,7 +77,7 @@ func (c *Core) tryResync() {
 	for _, p := range c.peers {
 		switch p.role {
 		case catching, syncing:
-			c.pump(p)
+			c.advanceCopy(p)
 		case joining:
 			c.tryJoin(p)
 		}
@@ -218,7 +218,7 @@ func (c *Core) list(p *peer) {
 // never acknowledged.
 func (c *Core) sourceListed(o *op) {
 	p := o.target
-	if c.dropped(o) {
+	if c.finishIfAborted(o) {
 		return
 	}
 	source := o.data
@@ -251,7 +251,7 @@ func (c *Core) listed(o *op, source []byte) {
 
 // advanceCopy drives the copy phase of a resync. It fetches the change list, keeps the allowed
 // number of chunks in flight, and starts the next step when all have been copied.
-func (c *Core) pump(p *peer) {
+func (c *Core) advanceCopy(p *peer) {
 	cp := p.copy
 	if cp.ending {
 		return
@@ -324,7 +324,7 @@ func (c *Core) copyChunk(p *peer, off, n int64) {
 // the replica was emptied.
 func (c *Core) chunkRead(o *op) {
 	p := o.target
-	if c.dropped(o) {
+	if c.finishIfAborted(o) {
 		return
 	}
 	o.snapshot = 0
@@ -343,7 +343,7 @@ func (c *Core) chunkRead(o *op) {
 
 // finishIfAborted finishes a resync read and returns true if the resync has ended or the read
 // failed. A failed read also ends the resync.
-func (c *Core) dropped(o *op) bool {
+func (c *Core) finishIfAborted(o *op) bool {
 	if o.current() && o.err == nil {
 		return false
 	}

@@ -79,7 +79,7 @@ func (c *Core) tryScrub() {
 			if !hole { // Compensate for a late tick.
 				s.next = max(s.next, c.now-tick) + time.Duration(float64(n)/float64(c.cfg.ScrubRate)*float64(time.Second))
 			}
-			c.submit(c.sumsOp(s.cursor, n, c.summed))
+			c.submit(c.sumsOp(s.cursor, n, c.compareSums))
 			return
 		}
 		if !c.nextScrubView() {
@@ -221,7 +221,7 @@ func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 }
 
 // compareSums compares the members' checksums for a batch and starts any repairs.
-func (c *Core) summed(o *op) {
+func (c *Core) compareSums(o *op) {
 	s := &c.scrub
 	s.busy = false
 	if s.number == 0 {
@@ -254,10 +254,10 @@ func (c *Core) summed(o *op) {
 func (c *Core) noteUnresolved(off int64, view *argonv1.Snapshot) {
 	c.scrub.unresolvedCount++
 	if view == nil {
-		c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
+		c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved", "region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
 		return
 	}
-	c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unclear", "region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it", off, view.GetName())
+	c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved", "region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it", off, view.GetName())
 }
 
 type scrubVerdict uint8

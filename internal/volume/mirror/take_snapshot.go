@@ -104,7 +104,7 @@ func (c *Core) pauseWrites() {
 	t := &c.take
 	o := &op{
 		verb: wire.Snapshot, to: members, lock: quiesced, len: c.cfg.Size,
-		snapshot: t.snapshot.GetId(), generation: t.generation, then: c.snapshotMade,
+		snapshot: t.snapshot.GetId(), generation: t.generation, then: c.onSnapshotLayersCreated,
 	}
 	if t.snapshot.GetGroup() != "" {
 		o.onLocked = func(o *op) {
@@ -160,7 +160,7 @@ func (c *Core) Met(now time.Duration, snapshot uint32, err error) []Effect {
 
 // onSnapshotLayersCreated continues the snapshot after every in-sync replica has started a new
 // layer.
-func (c *Core) snapshotMade(*op) {
+func (c *Core) onSnapshotLayersCreated(*op) {
 	t := &c.take
 	if t.refused {
 		c.take = snapshotProgress{nextTry: c.now + c.cfg.RetryAfter}

@@ -34,8 +34,8 @@ type worker struct {
 
 // submit starts a request and reports whether the calling goroutine still owns the worker. If
 // inline is true, the device may do the I/O on the calling goroutine.
-func (w *worker) submit(r *request, lend bool) (kept bool) {
-	r.dev.Inline = lend && !w.owner.Stuck()
+func (w *worker) submit(r *request, inline bool) (kept bool) {
+	r.dev.Inline = inline && !w.owner.Stuck()
 	mark := w.owner.Begin()
 	w.conn.device.Submit(&r.dev)
 	return w.owner.End(mark)

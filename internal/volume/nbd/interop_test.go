@@ -154,7 +154,7 @@ func TestQemuImg(t *testing.T) {
 	qcow := filepath.Join(t.TempDir(), "in.qcow2")
 	run(t, "qemu-img", "create", "-q", "-f", "qcow2", qcow, fmt.Sprint(testSize))
 	run(t, "qemu-io", "-f", "qcow2", "-c", "write -P 9 1M 300k", qcow)
-	if _, err := dial(t, path, dialects["default export"]).WriteAt(pattern(testSize, 1), 0); err != nil {
+	if _, err := dial(t, path, clientModes["default export"]).WriteAt(pattern(testSize, 1), 0); err != nil {
 		t.Fatal(err)
 	}
 	run(t, "qemu-img", "convert", "-n", "-f", "qcow2", "-O", "raw", qcow, uri(path))

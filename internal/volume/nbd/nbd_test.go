@@ -88,7 +88,7 @@ func pattern(n int, first byte) []byte {
 }
 
 // clientModes lists the combinations of handshake and reply type that a client can use.
-var dialects = map[string]nbdclient.Options{
+var clientModes = map[string]nbdclient.Options{
 	"structured replies": {Export: "disk"},
 	"default export":     {},
 	"simple replies":     {Simple: true},
@@ -96,7 +96,7 @@ var dialects = map[string]nbdclient.Options{
 }
 
 func TestReadsWhatWasWritten(t *testing.T) {
-	for name, opts := range dialects {
+	for name, opts := range clientModes {
 		t.Run(name, func(t *testing.T) {
 			d := memDevice(t)
 			path, _ := serve(t, d)
@@ -280,7 +280,7 @@ func TestFlushCoversOtherConnections(t *testing.T) {
 // show that the stream is still in sync.
 func TestBadRequests(t *testing.T) {
 	big := make([]byte, volume.MaxRequest+512)
-	for name, opts := range dialects {
+	for name, opts := range clientModes {
 		overlong := proto.EOVERFLOW
 		if opts.Simple {
 			overlong = proto.EINVAL
@@ -323,7 +323,7 @@ func TestBadRequests(t *testing.T) {
 }
 
 func TestEmptyRequestsDoNothing(t *testing.T) {
-	for name, opts := range dialects {
+	for name, opts := range clientModes {
 		t.Run(name, func(t *testing.T) {
 			d := memDevice(t)
 			d.SetHook(func(*volume.Request) error { return errors.New("unexpected device request") })
@@ -339,7 +339,7 @@ func TestEmptyRequestsDoNothing(t *testing.T) {
 }
 
 func TestDeviceErrors(t *testing.T) {
-	for name, opts := range dialects {
+	for name, opts := range clientModes {
 		t.Run(name, func(t *testing.T) {
 			d := memDevice(t)
 			path, _ := serve(t, d)

@@ -40,8 +40,8 @@ func (r *Replica) OpenSnapshot(id uint32) (*layer.View, error) {
 // Forget durably deletes a snapshot. Compact reclaims its space later. Deleting a nonexistent
 // snapshot is not an error.
 func (r *Replica) Forget(id uint32) error {
-	r.store.basing.Lock()
-	defer r.store.basing.Unlock()
+	r.store.baseMu.Lock()
+	defer r.store.baseMu.Unlock()
 	if r.store.usedAsBase(r.Info().VolumeID, id) {
 		return fmt.Errorf("delete snapshot %d: %w", id, ErrInUse)
 	}
@@ -164,10 +164,10 @@ func (s *Store) usedAsBase(volumeID string, id uint32) bool {
 func (s *Store) RemoveImage(id string, remove func() error) error {
 	// Do not wait for the lock: its holder may be blocked on a hung disk, and the caller holds the
 	// locks of other disks.
-	if !s.basing.TryLock() {
+	if !s.baseMu.TryLock() {
 		return fmt.Errorf("image %s: a replica is being created or deleted: %w", id, ErrInUse)
 	}
-	defer s.basing.Unlock()
+	defer s.baseMu.Unlock()
 	if s.anyBase(func(b layer.BaseRef) bool { return b.Image == id }) {
 		return fmt.Errorf("image %s: %w", id, ErrInUse)
 	}

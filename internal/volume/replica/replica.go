@@ -80,7 +80,7 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 	if isClosed(r.store.suspension()) {
 		return nil, wire.Info{}, ErrSuspended
 	}
-	defer r.store.owed.end(r.store.owed.begin())
+	defer r.store.stalls.end(r.store.stalls.begin())
 	r.ops.Lock()
 	defer r.ops.Unlock()
 	if epoch < r.sealed && !r.opts.Hooks.AcceptOldEpoch {
@@ -160,7 +160,7 @@ func (r *Replica) join(number uint64) (*Session, error) {
 
 // do runs an operation unless the session has ended or the disk has failed.
 func (s *Session) do(op func(*Replica) error) error {
-	defer s.r.store.owed.end(s.r.store.owed.begin())
+	defer s.r.store.stalls.end(s.r.store.stalls.begin())
 	s.r.ops.RLock()
 	defer s.r.ops.RUnlock()
 	return s.run(op)
@@ -190,7 +190,7 @@ func (s *Session) run(op func(*Replica) error) error {
 
 // doExclusive is like do, but excludes all other operations.
 func (s *Session) doExclusive(op func(*Replica) error) error {
-	defer s.r.store.owed.end(s.r.store.owed.begin())
+	defer s.r.store.stalls.end(s.r.store.stalls.begin())
 	s.r.ops.Lock()
 	defer s.r.ops.Unlock()
 	return s.run(op)
@@ -432,9 +432,9 @@ func (r *Replica) sync() error {
 // whose snapshots are read by local replicas of other volumes.
 func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, error) {
 	r := s.r
-	defer r.store.owed.end(r.store.owed.begin())
-	r.store.basing.Lock()
-	defer r.store.basing.Unlock()
+	defer r.store.stalls.end(r.store.stalls.begin())
+	r.store.baseMu.Lock()
+	defer r.store.baseMu.Unlock()
 	r.maintenance.Lock()
 	defer r.maintenance.Unlock()
 	r.ops.Lock()
@@ -491,7 +491,7 @@ func (s *Session) EndSync() error {
 // replica then syncs and records a clean shutdown, so that a reboot needs no resync.
 func (s *Session) Close(clean bool) error {
 	r := s.r
-	defer r.store.owed.end(r.store.owed.begin())
+	defer r.store.stalls.end(r.store.stalls.begin())
 	r.ops.Lock()
 	defer r.ops.Unlock()
 	if r.current != s {

@@ -100,7 +100,7 @@ type serverConn struct {
 	mu      sync.Mutex
 	started int    // number of workers started, which is one more than the highest value of busy
 	busy    int    // workers that are executing a request
-	todo    []*job // requests queued because depth workers were busy
+	backlog []*job // requests queued because depth workers were busy
 
 	writing sync.Mutex // guards out, broken and writeBy
 	out     *bufio.Writer
@@ -261,7 +261,7 @@ func (c *serverConn) claim(j *job) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.busy == c.depth {
-		c.todo = append(c.todo, j)
+		c.backlog = append(c.backlog, j)
 		return false
 	}
 	c.occupy()
@@ -281,12 +281,12 @@ func (c *serverConn) occupy() {
 func (c *serverConn) finish() (*job, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.todo) == 0 {
+	if len(c.backlog) == 0 {
 		c.busy--
 		return nil, false
 	}
-	j := c.todo[0]
-	c.todo = c.todo[1:]
+	j := c.backlog[0]
+	c.backlog = c.backlog[1:]
 	return j, true
 }
 
@@ -332,7 +332,7 @@ func (c *serverConn) tryInline(j *job) (kept bool) {
 		j.done = true
 		return true
 	}
-	if h.FUA || h.Verb != wire.Write && (h.Verb != wire.Read || h.Snapshot != 0) || h.Len > maxInlineBytes || !c.mayTry() {
+	if h.FUA || h.Verb != wire.Write && (h.Verb != wire.Read || h.Snapshot != 0) || h.Len > maxInlineBytes || !c.canExecuteInline() {
 		return true
 	}
 	mark := c.readOwner.Begin()
@@ -353,7 +353,7 @@ func (c *serverConn) tryInline(j *job) (kept bool) {
 
 // canExecuteInline reports whether the reading worker may execute a request inline. Another worker
 // must be available to read in case the disk blocks.
-func (c *serverConn) mayTry() bool {
+func (c *serverConn) canExecuteInline() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.busy < c.depth && !c.readOwner.Stuck()

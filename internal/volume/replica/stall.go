@@ -11,13 +11,13 @@ type stallTracker struct {
 }
 
 // begin counts a request and returns the bucket to pass to end.
-func (o *stallTracker) begin() (lot uint32) {
-	lot = o.current.Load()
-	o.buckets[lot].Add(1)
-	return lot
+func (o *stallTracker) begin() (bucket uint32) {
+	bucket = o.current.Load()
+	o.buckets[bucket].Add(1)
+	return bucket
 }
 
-func (o *stallTracker) end(lot uint32) { o.buckets[lot].Add(-1) }
+func (o *stallTracker) end(bucket uint32) { o.buckets[bucket].Add(-1) }
 
 // stalled reports whether a request that started before the previous call is still unanswered. Once
 // all such requests are answered, it switches to tracking the newer ones.
@@ -32,4 +32,4 @@ func (o *stallTracker) stalled() bool {
 
 // Stalled reports whether a request that was unanswered at the previous call is still unanswered.
 // It supports only one caller.
-func (s *Store) Stalled() bool { return s.owed.stalled() }
+func (s *Store) Stalled() bool { return s.stalls.stalled() }

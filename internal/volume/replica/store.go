@@ -96,12 +96,12 @@ type Info struct {
 
 // Store manages all replicas on one disk. It is safe for concurrent use.
 type Store struct {
-	opts Options
-	owed stallTracker
+	opts   Options
+	stalls stallTracker
 
 	// baseMu is held while creating a replica that reads another replica's snapshot, and while
 	// deleting snapshots. It is acquired before any replica's locks.
-	basing sync.Mutex
+	baseMu sync.Mutex
 
 	mu       sync.Mutex
 	replicas map[key]*Replica
@@ -217,8 +217,8 @@ type CreateSpec struct {
 //
 // Create must not be called concurrently for the same replica.
 func (s *Store) Create(spec CreateSpec) (Info, error) {
-	s.basing.Lock()
-	defer s.basing.Unlock()
+	s.baseMu.Lock()
+	defer s.baseMu.Unlock()
 	if r, err := s.Get(spec.VolumeID, spec.ReplicaID); err == nil {
 		return r.Info(), nil
 	}
@@ -335,8 +335,8 @@ func (s *Store) List() []Info {
 // Remove deletes a replica and ends its session. It returns nil if the replica does not exist, and
 // ErrInUse while local replicas of other volumes read its snapshots.
 func (s *Store) Remove(volumeID string, replicaID uint32) error {
-	s.basing.Lock()
-	defer s.basing.Unlock()
+	s.baseMu.Lock()
+	defer s.baseMu.Unlock()
 	if err := s.inUse(volumeID); err != nil {
 		return err
 	}

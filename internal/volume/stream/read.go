@@ -86,11 +86,11 @@ func (s *Reader) Next() (Record, error) {
 }
 
 func (s *Reader) read() (Record, error) {
-	var b [headSize]byte
+	var b [recordHeaderSize]byte
 	if _, err := io.ReadFull(s.r, b[:]); err != nil {
 		return Record{}, wrapTruncation(err)
 	}
-	h, err := parseHead(&b)
+	h, err := parseRecordHeader(&b)
 	if err != nil {
 		return Record{}, err
 	}
@@ -122,7 +122,7 @@ func (s *Reader) read() (Record, error) {
 }
 
 // check rejects a record that is invalid at this position.
-func (s *Reader) check(h head) error {
+func (s *Reader) check(h recordHeader) error {
 	ok := false
 	switch h.kind {
 	case kindData:

@@ -54,10 +54,10 @@ const (
 	magic = "ARGONST1"
 	// headerSize is the header length that this version writes. Later versions may write longer
 	// headers.
-	headerSize = 8 + 4 + 4 + 32 + 32 + 64 + 8 + 4 + 4 + 8 + 8 + 64 + 64 + 8 + 4
-	maxHeader  = 64 << 10
-	headSize   = 32
-	sumSize    = 32
+	headerSize       = 8 + 4 + 4 + 32 + 32 + 64 + 8 + 4 + 4 + 8 + 8 + 64 + 64 + 8 + 4
+	maxHeader        = 64 << 10
+	recordHeaderSize = 32
+	sumSize          = 32
 	// MaxData is the maximum payload of a data record, in bytes.
 	MaxData = 1 << 20
 )
@@ -175,24 +175,24 @@ func parseHeader(b []byte) (Header, error) {
 func HasMagic(head []byte) bool { return strings.HasPrefix(string(head), magic) }
 
 // recordHeader is the fixed-size part of a record.
-type head struct {
+type recordHeader struct {
 	kind       byte
 	payloadLen uint32
 	off, len   int64
 }
 
-func (h head) marshal(b *[headSize]byte, payload []byte) {
+func (h recordHeader) marshal(b *[recordHeaderSize]byte, payload []byte) {
 	le := binary.LittleEndian
-	*b = [headSize]byte{0: h.kind}
+	*b = [recordHeaderSize]byte{0: h.kind}
 	le.PutUint32(b[4:], h.payloadLen)
 	le.PutUint64(b[8:], uint64(h.off))
 	le.PutUint64(b[16:], uint64(h.len))
 	le.PutUint32(b[28:], crc32.Update(crc32.Checksum(b[:28], table), table, payload))
 }
 
-func parseHead(b *[headSize]byte) (head, error) {
+func parseRecordHeader(b *[recordHeaderSize]byte) (recordHeader, error) {
 	le := binary.LittleEndian
-	h := head{kind: b[0], payloadLen: le.Uint32(b[4:]), off: int64(le.Uint64(b[8:])), len: int64(le.Uint64(b[16:]))}
+	h := recordHeader{kind: b[0], payloadLen: le.Uint32(b[4:]), off: int64(le.Uint64(b[8:])), len: int64(le.Uint64(b[16:]))}
 	if b[1]|b[2]|b[3] != 0 || le.Uint32(b[24:]) != 0 {
 		return h, fmt.Errorf("%w: reserved record fields are not zero", ErrDamaged)
 	}

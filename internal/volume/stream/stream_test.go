@@ -205,7 +205,7 @@ func TestDamage(t *testing.T) {
 func split(b []byte) (parts [][]byte) {
 	parts, b = append(parts, b[:headerSize]), b[headerSize:]
 	for len(b) > 0 {
-		n := headSize + int(uint32(b[4])|uint32(b[5])<<8|uint32(b[6])<<16|uint32(b[7])<<24)
+		n := recordHeaderSize + int(uint32(b[4])|uint32(b[5])<<8|uint32(b[6])<<16|uint32(b[7])<<24)
 		parts, b = append(parts, b[:n]), b[n:]
 	}
 	return parts

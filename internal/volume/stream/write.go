@@ -46,7 +46,7 @@ func (s *Writer) write(b []byte) {
 func (s *Writer) Data(off int64, p []byte) error {
 	for len(p) > 0 && s.err == nil {
 		n := min(len(p), MaxData)
-		s.record(head{kindData, uint32(n), off, int64(n)}, p[:n])
+		s.record(recordHeader{kindData, uint32(n), off, int64(n)}, p[:n])
 		off, p = off+int64(n), p[n:]
 	}
 	return s.err
@@ -55,16 +55,16 @@ func (s *Writer) Data(off int64, p []byte) error {
 // Zeros records a range of zeros. It writes nothing to a full stream.
 func (s *Writer) Zeros(off, n int64) error {
 	if !s.whole && n > 0 {
-		s.record(head{kindZeros, 0, off, n}, nil)
+		s.record(recordHeader{kindZeros, 0, off, n}, nil)
 	}
 	return s.err
 }
 
-func (s *Writer) record(h head, payload []byte) {
+func (s *Writer) record(h recordHeader, payload []byte) {
 	if s.err == nil && (h.off < s.next || h.len <= 0 || h.len > s.size-h.off || (h.off|h.len)%volume.SectorSize != 0) {
 		s.err = fmt.Errorf("stream: record at offset %d with length %d is out of order or outside the volume", h.off, h.len)
 	}
-	var b [headSize]byte
+	var b [recordHeaderSize]byte
 	h.marshal(&b, payload)
 	s.write(b[:])
 	s.write(payload)
@@ -78,8 +78,8 @@ func (s *Writer) Close() error {
 		return s.err
 	}
 	sum := s.sum.Sum(nil)
-	var b [headSize]byte
-	head{kindEnd, sumSize, s.size, s.records}.marshal(&b, sum)
+	var b [recordHeaderSize]byte
+	recordHeader{kindEnd, sumSize, s.size, s.records}.marshal(&b, sum)
 	s.write(b[:])
 	s.write(sum)
 	err := s.err

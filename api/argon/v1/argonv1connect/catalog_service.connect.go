@@ -7,12 +7,13 @@
 package argonv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -42,9 +43,9 @@ const (
 
 // CatalogServiceClient is a client for the argon.v1.CatalogService service.
 type CatalogServiceClient interface {
-	// Streams the records that concern the calling server: first all of them, then the changes. It is
-	// called by servers that hold only their share of the catalog, and served by servers that hold all
-	// of it.
+	// Streams the catalog records that are relevant to the calling server: first their current state,
+	// then every change. Servers that cache only part of the catalog call it on servers that hold the
+	// whole catalog.
 	FollowCatalog(context.Context) *connect.BidiStreamForClient[v1.FollowCatalogRequest, v1.FollowCatalogResponse]
 }
 
@@ -80,9 +81,9 @@ func (c *catalogServiceClient) FollowCatalog(ctx context.Context) *connect.BidiS
 
 // CatalogServiceHandler is an implementation of the argon.v1.CatalogService service.
 type CatalogServiceHandler interface {
-	// Streams the records that concern the calling server: first all of them, then the changes. It is
-	// called by servers that hold only their share of the catalog, and served by servers that hold all
-	// of it.
+	// Streams the catalog records that are relevant to the calling server: first their current state,
+	// then every change. Servers that cache only part of the catalog call it on servers that hold the
+	// whole catalog.
 	FollowCatalog(context.Context, *connect.BidiStream[v1.FollowCatalogRequest, v1.FollowCatalogResponse]) error
 }
 

@@ -8,12 +8,13 @@
 package argonv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -95,8 +96,8 @@ type ClusterServiceClient interface {
 	Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error)
 	// Joins this unconfigured server to a cluster. Local socket only.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// Admits a joining server, which calls it on a member. It needs no client certificate, because the
-	// token is the credential.
+	// Admits a new server to the cluster. The joining server calls it on an existing member. No client
+	// certificate is needed, because the token is the credential.
 	Admit(context.Context, *connect.Request[v1.AdmitRequest]) (*connect.Response[v1.AdmitResponse], error)
 	// Issues a new certificate for a server's existing key. The server calls it on a voter before its
 	// certificate expires. It needs no client certificate, because the current one may already have
@@ -387,8 +388,8 @@ type ClusterServiceHandler interface {
 	Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error)
 	// Joins this unconfigured server to a cluster. Local socket only.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// Admits a joining server, which calls it on a member. It needs no client certificate, because the
-	// token is the credential.
+	// Admits a new server to the cluster. The joining server calls it on an existing member. No client
+	// certificate is needed, because the token is the credential.
 	Admit(context.Context, *connect.Request[v1.AdmitRequest]) (*connect.Response[v1.AdmitResponse], error)
 	// Issues a new certificate for a server's existing key. The server calls it on a voter before its
 	// certificate expires. It needs no client certificate, because the current one may already have

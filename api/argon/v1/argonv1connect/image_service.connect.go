@@ -7,12 +7,13 @@
 package argonv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -66,8 +67,8 @@ type ImageServiceClient interface {
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// Streams an image's raw data from a server that stores it. For servers only.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
-	// Succeeds if a confined server may fetch an image. A server that stores the image but holds
-	// only its own part of the catalog asks a voter before it answers FetchImage.
+	// Checks that a confined server may fetch an image. A server that stores the image but caches only
+	// part of the catalog calls it on a voter before serving FetchImage.
 	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
 }
 
@@ -185,8 +186,8 @@ type ImageServiceHandler interface {
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// Streams an image's raw data from a server that stores it. For servers only.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error
-	// Succeeds if a confined server may fetch an image. A server that stores the image but holds
-	// only its own part of the catalog asks a voter before it answers FetchImage.
+	// Checks that a confined server may fetch an image. A server that stores the image but caches only
+	// part of the catalog calls it on a voter before serving FetchImage.
 	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
 }
 

@@ -7,12 +7,13 @@
 package argonv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -133,7 +134,8 @@ type MachineServiceClient interface {
 	CancelMigration(context.Context, *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error)
 	// Replaces a machine's cloud-init data. The change takes effect at the next start.
 	SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error)
-	// Changes a machine's configuration, and returns the changes that wait for the next start.
+	// Changes a machine's configuration, and returns the changes that take effect only at the next
+	// start.
 	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
 	// Hard-resets a machine. The guest reboots without shutting down.
 	ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error)
@@ -159,8 +161,8 @@ type MachineServiceClient interface {
 	Display(context.Context) *connect.BidiStreamForClient[v1.DisplayRequest, v1.DisplayResponse]
 	// Streams a screenshot as a PNG in chunks.
 	Screenshot(context.Context, *connect.Request[v1.ScreenshotRequest]) (*connect.ServerStreamForClient[v1.ScreenshotResponse], error)
-	// Freezes the guest's file systems through its agent until the caller ends the call, for at most 30
-	// s. It responds once they are frozen.
+	// Freezes the guest's file systems through the guest agent, and responds once they are frozen. They
+	// stay frozen until the caller ends the call, for at most 30 s.
 	QuiesceMachine(context.Context, *connect.Request[v1.QuiesceMachineRequest]) (*connect.ServerStreamForClient[v1.QuiesceMachineResponse], error)
 	// Creates a machine from external disk files. The first message describes the machine. Each file
 	// follows as a header and then its data.
@@ -535,7 +537,8 @@ type MachineServiceHandler interface {
 	CancelMigration(context.Context, *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error)
 	// Replaces a machine's cloud-init data. The change takes effect at the next start.
 	SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error)
-	// Changes a machine's configuration, and returns the changes that wait for the next start.
+	// Changes a machine's configuration, and returns the changes that take effect only at the next
+	// start.
 	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
 	// Hard-resets a machine. The guest reboots without shutting down.
 	ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error)
@@ -561,8 +564,8 @@ type MachineServiceHandler interface {
 	Display(context.Context, *connect.BidiStream[v1.DisplayRequest, v1.DisplayResponse]) error
 	// Streams a screenshot as a PNG in chunks.
 	Screenshot(context.Context, *connect.Request[v1.ScreenshotRequest], *connect.ServerStream[v1.ScreenshotResponse]) error
-	// Freezes the guest's file systems through its agent until the caller ends the call, for at most 30
-	// s. It responds once they are frozen.
+	// Freezes the guest's file systems through the guest agent, and responds once they are frozen. They
+	// stay frozen until the caller ends the call, for at most 30 s.
 	QuiesceMachine(context.Context, *connect.Request[v1.QuiesceMachineRequest], *connect.ServerStream[v1.QuiesceMachineResponse]) error
 	// Creates a machine from external disk files. The first message describes the machine. Each file
 	// follows as a header and then its data.

@@ -7,12 +7,13 @@
 package argonv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -101,8 +102,9 @@ type ServerServiceClient interface {
 	Diagnose(context.Context, *connect.Request[v1.DiagnoseRequest]) (*connect.ServerStreamForClient[v1.DiagnoseResponse], error)
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
-	// Adds a disk to a server: an empty device, which is formatted, an empty directory, or a disk
-	// that this cluster has used before, whose replicas are adopted.
+	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
+	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
+	// are adopted.
 	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
 	// Changes a disk's class or evacuates the disk. It fails if the disk's replicas cannot be placed
 	// elsewhere.
@@ -325,8 +327,9 @@ type ServerServiceHandler interface {
 	Diagnose(context.Context, *connect.Request[v1.DiagnoseRequest], *connect.ServerStream[v1.DiagnoseResponse]) error
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
-	// Adds a disk to a server: an empty device, which is formatted, an empty directory, or a disk
-	// that this cluster has used before, whose replicas are adopted.
+	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
+	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
+	// are adopted.
 	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
 	// Changes a disk's class or evacuates the disk. It fails if the disk's replicas cannot be placed
 	// elsewhere.

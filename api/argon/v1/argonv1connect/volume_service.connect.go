@@ -7,12 +7,13 @@
 package argonv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -79,7 +80,8 @@ const (
 
 // VolumeServiceClient is a client for the argon.v1.VolumeService service.
 type VolumeServiceClient interface {
-	// Creates a volume. It returns once all replicas are created, or reports the ones that are not.
+	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
+	// still missing.
 	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error)
 	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
 	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error)
@@ -299,7 +301,8 @@ func (c *volumeServiceClient) ImportVolume(ctx context.Context) *connect.BidiStr
 
 // VolumeServiceHandler is an implementation of the argon.v1.VolumeService service.
 type VolumeServiceHandler interface {
-	// Creates a volume. It returns once all replicas are created, or reports the ones that are not.
+	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
+	// still missing.
 	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error)
 	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
 	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error)

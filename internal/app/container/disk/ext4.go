@@ -29,7 +29,7 @@ func (s ext4Superblock) hasExternalJournal() bool {
 // readExt4Superblock reads the superblock. It rejects an external journal, because e2fsck and the
 // kernel would open a device of the host that the file system has chosen.
 func (d *Disk) readExt4Superblock() (ext4Superblock, error) {
-	b, err := d.bounds()
+	b, err := d.readEnds()
 	if err != nil {
 		return nil, err
 	}

@@ -72,7 +72,7 @@ func (d *Disk) tryGrow() {
 
 // grow expands a mounted file system to fill its device, if at least minSize bytes are unused.
 func (d *Disk) grow() error {
-	b, err := d.bounds()
+	b, err := d.readEnds()
 	if err != nil || b.size-d.kind.size(b.head) < minSize {
 		return err
 	}
@@ -93,7 +93,7 @@ const (
 
 // ensureFileSystem detects the device's file system, or creates one if the device is empty.
 func (d *Disk) ensureFileSystem() (fileSystem, error) {
-	b, err := d.bounds()
+	b, err := d.readEnds()
 	if err != nil {
 		return fileSystem{}, err
 	}
@@ -122,12 +122,12 @@ func (d *Disk) ensureFileSystem() (fileSystem, error) {
 }
 
 // deviceEnds holds the first and last bytes of a device, and its size in bytes.
-type bounds struct {
+type deviceEnds struct {
 	head, end []byte
 	size      int64
 }
 
-func (d *Disk) bounds() (b bounds, err error) {
+func (d *Disk) readEnds() (b deviceEnds, err error) {
 	f, err := os.Open(d.device)
 	if err != nil {
 		return b, err

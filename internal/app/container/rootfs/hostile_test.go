@@ -27,8 +27,8 @@ import (
 func TestLongPathsAreRejected(t *testing.T) {
 	long := strings.Repeat(strings.Repeat("d", 199)+"/", 11)
 	errs := map[string]error{"archive": loadArchive(t, entry{long + long + "f", ""})}
-	_, errs["layer"] = unpack(t, imageOf(t, tarOf(t, entry{long + long + "f", ""})), plenty)
-	_, errs["symlink"] = unpack(t, imageOf(t, tarOf(t, entry{"l -> " + long, ""}, entry{"l/" + long + "f", ""})), plenty)
+	_, errs["layer"] = unpack(t, imageOf(t, tarOf(t, entry{long + long + "f", ""})), ampleLimit)
+	_, errs["symlink"] = unpack(t, imageOf(t, tarOf(t, entry{"l -> " + long, ""}, entry{"l/" + long + "f", ""})), ampleLimit)
 	for name, err := range errs {
 		if err == nil || !strings.Contains(err.Error(), "longer than 4096 bytes") || len(err.Error()) > 1000 {
 			t.Errorf("%s: got %.300v, want a short error about the path's length", name, err)
@@ -89,12 +89,12 @@ func TestLoadIgnoresSectionNames(t *testing.T) {
 }
 
 // hookedImage is an image that calls its during function while it is being unpacked.
-type stalled struct {
+type hookedImage struct {
 	v1.Image
 	during func()
 }
 
-func (s stalled) Layers() ([]v1.Layer, error) {
+func (s hookedImage) Layers() ([]v1.Layer, error) {
 	s.during()
 	return s.Image.Layers()
 }
@@ -103,12 +103,12 @@ func TestSlowImageDoesNotBlockOthers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	img, dir := imageOf(t, tarOf(t, entry{"a", "1"})), t.TempDir()
-	slow := stalled{img, func() {
-		if _, err := rootfs.Unpack(ctx, img, filepath.Join(dir, "other"), plenty); err != nil {
+	slow := hookedImage{img, func() {
+		if _, err := rootfs.Unpack(ctx, img, filepath.Join(dir, "other"), ampleLimit); err != nil {
 			t.Errorf("unpack another image: %v", err)
 		}
 	}}
-	if _, err := rootfs.Unpack(t.Context(), slow, filepath.Join(dir, "slow"), plenty); err != nil {
+	if _, err := rootfs.Unpack(t.Context(), slow, filepath.Join(dir, "slow"), ampleLimit); err != nil {
 		t.Error(err)
 	}
 }
@@ -118,7 +118,7 @@ func TestUnpackDiscardsInterruptedAttempt(t *testing.T) {
 	if err := os.MkdirAll(dir+".part/root/stale", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	tree, err := rootfs.Unpack(t.Context(), imageOf(t, tarOf(t, entry{"a", "1"})), dir, plenty)
+	tree, err := rootfs.Unpack(t.Context(), imageOf(t, tarOf(t, entry{"a", "1"})), dir, ampleLimit)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,12 +174,12 @@ func TestConcurrentUnpacksLeaveFreeSpace(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	img := imageOf(t, tarOf(t, entry{"a", strings.Repeat("x", 7<<20)}))
-	second := stalled{img, func() {
-		if _, err := rootfs.Unpack(t.Context(), img, filepath.Join(dir, "first"), plenty); err != nil {
+	second := hookedImage{img, func() {
+		if _, err := rootfs.Unpack(t.Context(), img, filepath.Join(dir, "first"), ampleLimit); err != nil {
 			t.Errorf("unpack the first image: %v", err)
 		}
 	}}
-	if _, err := rootfs.Unpack(t.Context(), second, filepath.Join(dir, "second"), plenty); err == nil || !strings.Contains(err.Error(), "free disk space") {
+	if _, err := rootfs.Unpack(t.Context(), second, filepath.Join(dir, "second"), ampleLimit); err == nil || !strings.Contains(err.Error(), "free disk space") {
 		t.Errorf("got %v, want an error about free disk space", err)
 	}
 }

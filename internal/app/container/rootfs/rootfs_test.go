@@ -31,7 +31,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // ampleLimit is a size limit that no test image reaches.
-const plenty = 1 << 30
+const ampleLimit = 1 << 30
 
 // entry is a tar entry. A name that ends in "/" is a directory, "a -> b" is a symlink, and "a = b"
 // is a hard link.
@@ -170,7 +170,7 @@ func TestUnpack(t *testing.T) {
 			for _, l := range c.layers {
 				layers = append(layers, tarOf(t, l...))
 			}
-			got, err := unpack(t, imageOf(t, layers...), plenty)
+			got, err := unpack(t, imageOf(t, layers...), ampleLimit)
 			if err != nil || !slices.Equal(got, c.want) {
 				t.Errorf("%v, got %q, want %q", err, got, c.want)
 			}
@@ -234,7 +234,7 @@ func TestLoad(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tree, err := rootfs.Unpack(t.Context(), again, at(name+".tree"), plenty)
+		tree, err := rootfs.Unpack(t.Context(), again, at(name+".tree"), ampleLimit)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -303,7 +303,7 @@ func TestBuildImage(t *testing.T) {
 		if err := errors.Join(img.Write(&first), img.Write(&second)); err != nil || !bytes.Equal(first.Bytes(), second.Bytes()) {
 			t.Errorf("%s: two writes differ, err = %v", name, err)
 		}
-		tree, err := rootfs.Unpack(t.Context(), img, at(name+".tree"), plenty)
+		tree, err := rootfs.Unpack(t.Context(), img, at(name+".tree"), ampleLimit)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -383,7 +383,7 @@ func (d damaged) Layers() ([]v1.Layer, error) {
 // A layer that does not match its digest is rejected, and leaves nothing behind.
 func TestDamagedLayer(t *testing.T) {
 	img := damaged{imageOf(t, tarOf(t, entry{"a", "1"}), tarOf(t, entry{"a", "2"}))}
-	if _, err := unpack(t, img, plenty); err == nil || !strings.Contains(err.Error(), "layer 2 of 2: damaged image") {
+	if _, err := unpack(t, img, ampleLimit); err == nil || !strings.Contains(err.Error(), "layer 2 of 2: damaged image") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -394,7 +394,7 @@ func TestUnpackOnce(t *testing.T) {
 	var all sync.WaitGroup
 	for range 10 {
 		all.Go(func() {
-			if tree, err := rootfs.Unpack(t.Context(), img, dir, plenty); err != nil {
+			if tree, err := rootfs.Unpack(t.Context(), img, dir, ampleLimit); err != nil {
 				t.Error(err)
 			} else if _, err := os.Stat(filepath.Join(tree.Root, "a")); err != nil {
 				t.Error(err)

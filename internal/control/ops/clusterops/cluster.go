@@ -147,7 +147,7 @@ func (s Cluster) RotateCa(ctx context.Context, _ *argonv1.RotateCaRequest) (*arg
 	if err != nil {
 		return nil, ops.QuorumError(ctx, err)
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "authority-changes", "CA rotation started")
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "ca-rotation-started", "CA rotation started")
 	return &argonv1.RotateCaResponse{Cluster: c}, nil
 }
 

@@ -56,7 +56,7 @@ func markSurplusCopies(st *catalog.State, i *argonv1.Image) {
 	}
 	for _, unusableOnly := range []bool{true, false} {
 		for _, c := range i.GetCopies() {
-			usable := c.GetReady() && placement.Keeps(st, c.GetServerId())
+			usable := c.GetReady() && placement.CanStoreData(st, c.GetServerId())
 			if surplus <= 0 || c.GetMoving() || unusableOnly && usable || placement.ImageInUse(st, i.GetMeta().GetId(), c.GetServerId()) {
 				continue
 			}

@@ -89,22 +89,22 @@ func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(contex
 // WithFrozen runs do with the machine's file systems frozen if its guest has an agent, and without
 // a freeze otherwise. err is the error from do. freezeErr, if non-nil, explains why the file
 // systems were not frozen for the whole call.
-func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Machine, do func() error) (notQuiet, err error) {
+func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Machine, do func() error) (freezeErr, err error) {
 	var f freeze
 	switch m.GetAssignment().GetServerId() {
 	case "":
-		notQuiet = errors.New("machine is not running")
+		freezeErr = errors.New("machine is not running")
 	case p.ServerID:
-		f, notQuiet = fr.FreezeLocal(ctx, p, m)
+		f, freezeErr = fr.FreezeLocal(ctx, p, m)
 	default:
-		f, notQuiet = fr.freezeRemote(ctx, p, m)
+		f, freezeErr = fr.freezeRemote(ctx, p, m)
 	}
-	if notQuiet != nil {
-		return notQuiet, do()
+	if freezeErr != nil {
+		return freezeErr, do()
 	}
 	defer func() {
 		if !f.Release() {
-			notQuiet = errFreezeEnded
+			freezeErr = errFreezeEnded
 		}
 	}()
 	return nil, do()

@@ -196,7 +196,7 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 	switch {
 	case !ok:
 		return nil, ops.NotFound("server", want.server)
-	case !placement.Keeps(st, home.GetMeta().GetId()):
+	case !placement.CanStoreData(st, home.GetMeta().GetId()):
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "volume %s: %s cannot store volumes because it is down, drained or a witness", want.Name, ops.Resource{Kind: "server", Name: want.server})
 	}
 	for id := range st.Servers.All() {

@@ -38,8 +38,8 @@ type Move struct {
 
 // better reports whether m should be preferred to another move.
 func (m Move) better(than Move) bool {
-	if mends := m.FixesRule != ""; mends != (than.FixesRule != "") {
-		return mends
+	if fixesRule := m.FixesRule != ""; fixesRule != (than.FixesRule != "") {
+		return fixesRule
 	}
 	return m.Worth > than.Worth
 }

@@ -19,11 +19,11 @@ import (
 const gib = 1 << 30
 
 // testCluster is the catalog state of a test cluster. Names double as IDs.
-type world struct{ *catalog.State }
+type testCluster struct{ *catalog.State }
 
-func newWorld() world { return world{catalog.NewState()} }
+func newTestCluster() testCluster { return testCluster{catalog.NewState()} }
 
-func (w world) server(name, zone string) *argonv1.Server {
+func (w testCluster) server(name, zone string) *argonv1.Server {
 	s := &argonv1.Server{
 		Meta: &argonv1.Meta{Id: name, Name: name}, Roles: record.AllRoles(), Zone: zone, Capabilities: []argonv1.Capability{record.CapContainers},
 		Capacity: &argonv1.Resources{Cpus: 16, MemoryBytes: 64 * gib, DiskBytes: 1000 * gib}, Used: &argonv1.Resources{},
@@ -33,7 +33,7 @@ func (w world) server(name, zone string) *argonv1.Server {
 	return s
 }
 
-func (w world) machine(name, on string, memory uint64, volumes ...string) *argonv1.Machine {
+func (w testCluster) machine(name, on string, memory uint64, volumes ...string) *argonv1.Machine {
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: name, Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: memory, VolumeIds: volumes},
 		Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{ServerId: on, Epoch: 1},
@@ -44,14 +44,14 @@ func (w world) machine(name, on string, memory uint64, volumes ...string) *argon
 }
 
 // reportUsage records a machine's usage in its server's usage report.
-func (w world) reportUsage(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
+func (w testCluster) reportUsage(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
 	on := m.GetAssignment().GetServerId()
 	u.MachineId = m.GetMeta().GetId()
 	w.Usage.Put(on, &argonv1.Usage{Workloads: append(w.Usage.Get(on).GetWorkloads(), u)})
 }
 
 // volume adds a volume that is fully written.
-func (w world) volume(name string, size uint64, on ...string) *argonv1.Volume {
+func (w testCluster) volume(name string, size uint64, on ...string) *argonv1.Volume {
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size, DesiredReplicas: uint32(len(on)), Epoch: 1, Clean: true}
 	for i, id := range on {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: id, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC})
@@ -61,7 +61,7 @@ func (w world) volume(name string, size uint64, on ...string) *argonv1.Volume {
 	return v
 }
 
-func (w world) image(name string, size uint64, on ...string) *argonv1.Image {
+func (w testCluster) image(name string, size uint64, on ...string) *argonv1.Image {
 	i := &argonv1.Image{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size}
 	for _, id := range on {
 		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: id, Ready: true})
@@ -71,10 +71,10 @@ func (w world) image(name string, size uint64, on ...string) *argonv1.Image {
 	return i
 }
 
-func (w world) ledger() *placement.Ledger { return placement.NewLedger(w.Relink().Clone()) }
+func (w testCluster) ledger() *placement.Ledger { return placement.NewLedger(w.Relink().Clone()) }
 
 // apply updates the records as if the move had completed.
-func (w world) apply(m Move) {
+func (w testCluster) apply(m Move) {
 	if m.Machine != nil {
 		next := proto.CloneOf(w.Machines.Get(m.Machine.GetMeta().GetId()))
 		next.Assignment.ServerId, next.Status.ServerId = m.To, m.To
@@ -116,7 +116,7 @@ func all(most int) Options { return Options{MaxMoves: most, Replicas: true} }
 // TestNewServersAreFilled checks that load moves to servers added to a full cluster, and that
 // rebalancing then stops.
 func TestNewServersAreFilled(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	old := []string{"a", "b", "c"}
 	for _, s := range old {
 		w.server(s, "")
@@ -155,7 +155,7 @@ func TestNewServersAreFilled(t *testing.T) {
 
 // TestImagesMove checks that image copies leave a full disk, unless local replicas read from them.
 func TestImagesMove(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	for _, s := range []string{"a", "b", "c"} {
 		w.server(s, "")
 	}
@@ -174,18 +174,18 @@ func TestImagesMove(t *testing.T) {
 // move.
 func TestSnapshotsMove(t *testing.T) {
 	for name, tt := range map[string]struct {
-		change func(w world)
+		change func(w testCluster)
 		moves  bool
 	}{
-		"snapshot": {func(world) {}, true},
-		"snapshot with a clone": {func(w world) {
+		"snapshot": {func(testCluster) {}, true},
+		"snapshot with a clone": {func(w testCluster) {
 			for _, id := range []string{"v", "w"} {
 				clone := w.volume("of-"+id, 1, "a")
 				clone.Base, clone.Replicas[0].Based = &argonv1.Base{VolumeId: id, SnapshotId: 1}, true
 			}
 		}, false},
 	} {
-		w := newWorld()
+		w := newTestCluster()
 		w.server("a", "")
 		w.server("b", "")
 		for _, id := range []string{"v", "w"} {
@@ -202,7 +202,7 @@ func TestSnapshotsMove(t *testing.T) {
 // TestMachinesGoToTheirData checks that a machine moves to its data if that does not unbalance the
 // cluster too much.
 func TestMachinesGoToTheirData(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	for _, s := range []string{"a", "b", "c"} {
 		w.server(s, "")
 		w.machine("other-"+s, s, 8*gib)
@@ -218,7 +218,7 @@ func TestMachinesGoToTheirData(t *testing.T) {
 // TestDataGoesToItsMachine checks that a pinned machine's data moves to its server, even though
 // another server is emptier.
 func TestDataGoesToItsMachine(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	for _, s := range []string{"a", "b", "c", "d"} {
 		w.server(s, "")
 	}
@@ -237,7 +237,7 @@ func TestDataGoesToItsMachine(t *testing.T) {
 // replicas, and rebalancing must terminate.
 func TestBalanceTerminates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld()
+		w := newTestCluster()
 		var names []string
 		for i := range rapid.IntRange(2, 7).Draw(t, "servers") {
 			s := w.server(fmt.Sprintf("s%d", i), rapid.SampledFrom([]string{"", "x", "x/1", "x/2", "y"}).Draw(t, "zone"))
@@ -316,10 +316,10 @@ func TestBalanceTerminates(t *testing.T) {
 }
 
 // check fails the test if a move violates a rule.
-func (w world) check(t *rapid.T, m Move) {
+func (w testCluster) check(t *rapid.T, m Move) {
 	st := w.Relink()
 	to := w.Servers.Get(m.To)
-	if m.Machine != nil && !placement.Runs(st, m.To) || m.Machine == nil && !placement.Keeps(st, m.To) || m.From == m.To {
+	if m.Machine != nil && !placement.CanRunWorkloads(st, m.To) || m.Machine == nil && !placement.CanStoreData(st, m.To) || m.From == m.To {
 		t.Fatalf("%+v targets an ineligible server", m)
 	}
 	if m.Machine != nil {
@@ -350,7 +350,7 @@ func (w world) check(t *rapid.T, m Move) {
 }
 
 // checkMachineRules fails the test if a move violates the machine's spec.
-func (w world) checkMachineRules(t *rapid.T, m Move) {
+func (w testCluster) checkMachineRules(t *rapid.T, m Move) {
 	spec, others := m.Machine.GetSpec(), map[string]int{}
 	var zones []string
 	for id, o := range w.Machines.All() {
@@ -372,7 +372,7 @@ func (w world) checkMachineRules(t *rapid.T, m Move) {
 
 // zones counts the distinct zones of the servers in homes, after replacing the server from with the
 // server to. Only the first depth elements of each zone path are compared.
-func (w world) zones(homes []string, from, to string, depth int) int {
+func (w testCluster) zones(homes []string, from, to string, depth int) int {
 	in := map[string]bool{}
 	for _, id := range homes {
 		if id == from {
@@ -385,7 +385,7 @@ func (w world) zones(homes []string, from, to string, depth int) int {
 }
 
 // violations counts the pairs that violate each rule, in order of precedence.
-func (w world) violations() []uint64 {
+func (w testCluster) violations() []uint64 {
 	var zones, beside, parted uint64
 	crowding := func(a, b string) uint64 {
 		return record.Crowding(w.Servers.Get(a).GetZone(), []string{w.Servers.Get(b).GetZone()})
@@ -416,7 +416,7 @@ func (w world) violations() []uint64 {
 
 // potential returns the value that every move must reduce unless it fixes a rule. See the package
 // comment.
-func (w world) potential() (sum float64) {
+func (w testCluster) potential() (sum float64) {
 	l := w.ledger()
 	b := newBalance(l, Options{})
 	for _, s := range b.loads {
@@ -438,7 +438,7 @@ func TestHours(t *testing.T) {
 		hours     string
 		open, not []int
 	}{{"22-6", []int{22, 23, 0, 5}, []int{6, 12, 21}}, {"8-17", []int{8, 16}, []int{7, 17, 0}}, {"0-24", nil, nil}, {"7", nil, nil}, {"", []int{0, 12}, nil}, {"20-24", []int{20, 23}, []int{0, 19}}} {
-		w := newWorld()
+		w := newTestCluster()
 		w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{BalanceHours: tt.hours}}
 		if _, _, err := ParseHours(tt.hours); (err != nil) != (len(tt.open) == 0) {
 			t.Errorf("%q: %v", tt.hours, err)

@@ -28,7 +28,7 @@ func (b *balance) findImageMove(i *argonv1.Image, from string) (Move, bool) {
 	if placement.ImageInUse(b.st, i.GetMeta().GetId(), from) {
 		return Move{}, false
 	}
-	defer b.ledger.Exclude(b.barredFor(from))()
+	defer b.ledger.Exclude(b.blockedTargets(from))()
 	b.spent += 2 * len(b.loads)
 	var stay, never []string
 	for _, c := range i.GetCopies() {
@@ -41,7 +41,7 @@ func (b *balance) findImageMove(i *argonv1.Image, from string) (Move, bool) {
 		Image: true, Count: 1, NeedBytes: size, SizeBytes: size, Stay: stay, Never: never,
 		Near: placement.ImageUsers(b.st, i.GetMeta().GetId()),
 	})
-	if len(to) == 0 || b.crowded(to[0], from, stay) {
+	if len(to) == 0 || b.moreCrowded(to[0], from, stay) {
 		return Move{}, false
 	}
 	g, part := gain(sharesOf(&b.loads[b.indexByID[from]]), sharesOf(&b.loads[b.indexByID[to[0]]]), b.ofImage(i, from), b.ofImage(i, to[0]))

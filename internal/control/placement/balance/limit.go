@@ -84,7 +84,7 @@ func (b *balance) fullServers() (places []int) {
 
 // blockedTargets returns the sorted indexes of the servers to which sender may not move data now,
 // because of a concurrency or rate limit.
-func (b *balance) barredFor(sender string) []int {
+func (b *balance) blockedTargets(sender string) []int {
 	from := b.zone(sender)
 	if places, known := b.barred[from]; known {
 		return places

@@ -20,7 +20,7 @@ func TestLinks(t *testing.T) {
 // TestLinkLimit checks that the concurrent moves into a new hall, including those in progress, stay
 // within the link limit.
 func TestLinkLimit(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	for i := range 6 {
 		old := w.server(fmt.Sprint("old", i), fmt.Sprint("hall", i)).GetMeta().GetId()
 		w.server(fmt.Sprint("new", i), fmt.Sprint("new/rack", i))
@@ -40,7 +40,7 @@ func TestLinkLimit(t *testing.T) {
 // TestOneMovePerObject checks that a volume gets one move at a time. A second move would be planned
 // from a record that assumes that the first has completed.
 func TestOneMovePerObject(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	for _, s := range []string{"a", "b", "c", "d"} {
 		w.server(s, "")
 	}
@@ -54,7 +54,7 @@ func TestOneMovePerObject(t *testing.T) {
 }
 
 func TestLeftAtASetRate(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	w.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{BalanceBytesPerSecond: gib}}
 	moves := []Move{{To: "a", Bytes: 20 * gib}, {To: "b", Bytes: 50 * gib}, {To: "a", Bytes: 40 * gib}}
 	if left := TimeRemaining(w.Relink(), moves, time.Time{}); left != time.Minute {
@@ -65,7 +65,7 @@ func TestLeftAtASetRate(t *testing.T) {
 // TestSearchResumes checks that each step examines only some servers and that the next step resumes
 // there, so that many full servers without movable workloads do not hide another.
 func TestSearchResumes(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	const servers, each = 500, 10
 	for i := range servers {
 		on := w.server(fmt.Sprintf("s%03d", i), "").GetMeta().GetId()

@@ -46,7 +46,7 @@ func (b *balance) bestMachineMove(m *argonv1.Machine, from, rule string) (best M
 	if b.Stays != nil && b.Stays(m) != "" {
 		return best, false
 	}
-	barred := b.barredFor(from)
+	barred := b.blockedTargets(from)
 	defer b.ledger.Exclude(barred)()
 	near := machines.ElsewhereDemand(b.st, m)
 	even := near

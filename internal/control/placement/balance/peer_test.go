@@ -27,12 +27,12 @@ func BenchmarkPeers(b *testing.B) {
 	}
 	for _, c := range []struct{ servers, added, each int }{{3, 2, 8}, {20, 0, 10}, {20, 5, 10}} {
 		b.Run(fmt.Sprintf("%d+%d", c.servers, c.added), func(b *testing.B) {
-			w := peerWorld(c.servers, c.added, c.each)
+			w := comparisonCluster(c.servers, c.added, c.each)
 			before := Score(w.ledger().Loads())
 			theirs, moves := w.hbal(b, hbal)
 			b.Logf("| %d servers, %d added | %.1f | | |", c.servers, c.added, before)
 			b.Logf("| … hbal | %.1f | %d machines, %d replicas | %s |", Score(theirs.ledger().Loads()), moves.machines, moves.replicas, size(moves.bytes))
-			their := peerWorld(c.servers, c.added, c.each)
+			their := comparisonCluster(c.servers, c.added, c.each)
 			moved := their.proxmox()
 			b.Logf("| … Proxmox | %.1f | %d machines | |", Score(their.ledger().Loads()), moved)
 			var own moveCost
@@ -56,7 +56,7 @@ func BenchmarkPeers(b *testing.B) {
 // repeatedly performs the migration that minimizes the load imbalance. A server's load is the mean
 // of its CPU and memory utilization. Unlike the original, the emulation has no thresholds: it also
 // runs when the imbalance is below 30%, and also makes moves that improve it by less than 10%.
-func (w world) proxmox() (moved int) {
+func (w testCluster) proxmox() (moved int) {
 	for {
 		st := w.Relink()
 		loads := map[string]float64{}
@@ -121,8 +121,8 @@ func size(bytes uint64) string { return fmt.Sprintf("%d GiB", bytes>>30) }
 
 // comparisonCluster returns a cluster with randomly placed machines of different sizes, plus the
 // given number of added empty servers.
-func peerWorld(servers, added, each int) world {
-	w, r := newWorld(), rand.New(rand.NewPCG(1, uint64(servers)))
+func comparisonCluster(servers, added, each int) testCluster {
+	w, r := newTestCluster(), rand.New(rand.NewPCG(1, uint64(servers)))
 	name := func(i int) string { return fmt.Sprintf("s%03d", i) }
 	for i := range servers + added {
 		w.server(name(i), "")
@@ -137,7 +137,7 @@ func peerWorld(servers, added, each int) world {
 }
 
 // hbal balances the cluster with Ganeti's hbal and returns the result and its cost.
-func (w world) hbal(b *testing.B, path string) (after world, e moveCost) {
+func (w testCluster) hbal(b *testing.B, path string) (after testCluster, e moveCost) {
 	b.Helper()
 	const mib = 1 << 20
 	st := w.Relink()
@@ -169,7 +169,7 @@ func (w world) hbal(b *testing.B, path string) (after world, e moveCost) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	after = newWorld()
+	after = newTestCluster()
 	for id := range st.Servers.All() {
 		after.server(id, "")
 	}

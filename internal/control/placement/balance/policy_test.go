@@ -31,7 +31,7 @@ func TestWaitsForResync(t *testing.T) {
 		"repeatedly restarted resync": {since: 25 * time.Hour, further: time.Minute},
 		"clock far ahead":             {since: -1000 * time.Hour},
 	} {
-		w := newWorld()
+		w := newTestCluster()
 		w.server("a", "")
 		w.server("b", "")
 		r := w.volume("v", gib, "a", "b").GetReplicas()[1]
@@ -49,7 +49,7 @@ func TestWaitsForResync(t *testing.T) {
 }
 
 func TestWaitsForALostServer(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	lost := map[string]time.Time{"a": noon}
 	if why := WaitReason(w.State, noon.Add(record.DefaultReplicaGrace-time.Second), lost); !strings.Contains(why, "server a") {
 		t.Errorf("during the grace period: %q", why)
@@ -71,7 +71,7 @@ func TestHoldTimes(t *testing.T) {
 		{23 * time.Hour, "too slow", true},
 		{24 * time.Hour, "too slow", false},
 	} {
-		w := newWorld()
+		w := newTestCluster()
 		m := w.machine("m", "a", gib)
 		m.Spec.Rebalance, m.Assignment.LastMigration = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS, &argonv1.MigrationReport{Ended: ago(tt.ended), Failure: tt.failure}
 		if why := HoldReason(w.State, m, noon); why != "" != tt.stays {
@@ -81,7 +81,7 @@ func TestHoldTimes(t *testing.T) {
 }
 
 func TestNVMeMachineIsHeld(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	m := w.machine("m", "a", gib)
 	m.Spec.Rebalance, m.Spec.Model = argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS, &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME}
 	if HoldReason(w.State, m, noon) == "" {

@@ -55,7 +55,7 @@ func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best M
 	}
 	from := r.GetServerId()
 	best = Move{Volume: v, Replica: r, From: from, Bytes: bytesOf(b.st, v, r)}
-	defer b.ledger.Exclude(b.barredFor(best.sender()))()
+	defer b.ledger.Exclude(b.blockedTargets(best.sender()))()
 	wishes := []placement.Replicas{placement.ReplacementReplica(b.st, v, from)}
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if want, on := wishes[0], m.GetAssignment().GetServerId(); on != "" && !slices.Contains(want.Never, on) && m.GetAssignment().GetMigration() == nil {
@@ -66,11 +66,11 @@ func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best M
 	for _, want := range wishes {
 		b.spent += 2 * len(b.loads)
 		to, _ := b.ledger.PlaceReplicas(want)
-		if len(to) == 0 || b.crowded(to[0], cmp.Or(best.To, from), want.Stay) {
+		if len(to) == 0 || b.moreCrowded(to[0], cmp.Or(best.To, from), want.Stay) {
 			continue
 		}
 		move := Move{Volume: v, Replica: r, From: from, To: to[0], Worth: b.worthOfReplica(v, r, to[0]), Bytes: best.Bytes}
-		if b.crowded(from, to[0], want.Stay) && b.fitsForSpread(v, r, to[0]) {
+		if b.moreCrowded(from, to[0], want.Stay) && b.fitsForSpread(v, r, to[0]) {
 			move.FixesRule = "zones"
 		}
 		if (move.FixesRule != "" || move.Worth >= MinWorth) && (!ok || move.better(best)) {
@@ -92,7 +92,7 @@ func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to strin
 
 // moreCrowded reports whether a replica would be topologically closer to the servers in others if
 // it were on server to than on server from.
-func (b *balance) crowded(to, from string, others []string) bool {
+func (b *balance) moreCrowded(to, from string, others []string) bool {
 	var zones []string
 	for _, id := range others {
 		zones = append(zones, b.zone(id))

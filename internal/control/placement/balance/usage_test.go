@@ -13,7 +13,7 @@ import (
 func TestMeasuredUsageCounts(t *testing.T) {
 	for name, u := range map[string]*argonv1.WorkloadUsage{"memory": {MemoryBytes: 4 * gib}, "network": {NetworkBytesPerSecond: 2e8}} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld()
+			w := newTestCluster()
 			for _, s := range []string{"a", "b", "c"} {
 				w.server(s, "")
 				for i := range 8 {
@@ -41,7 +41,7 @@ func TestMeasuredUsageCounts(t *testing.T) {
 // replicas. A machine or replica does not move if it is written faster than it can be copied.
 func TestWritesCost(t *testing.T) {
 	for want, rates := range map[string][]uint64{"2": {2e8, 3e8, 1e8, 2e8}, "": {1e9, 1e9, 1e9, 1e9}} {
-		w := newWorld()
+		w := newTestCluster()
 		w.server("a", "")
 		w.server("b", "")
 		for i, rate := range rates {

@@ -9,7 +9,7 @@ import (
 )
 
 // converge finds and applies all available moves.
-func (w world) converge() []Move {
+func (w testCluster) converge() []Move {
 	moves := Find(w.ledger(), all(100))
 	for _, m := range moves {
 		w.apply(m)
@@ -19,7 +19,7 @@ func (w world) converge() []Move {
 
 // Volumes too small to affect the balance still move a replica to a newly added rack.
 func TestReplicasGoToANewZone(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	w.server("a", "hall/1")
 	w.server("b", "hall/1")
 	for i := range 3 {
@@ -41,7 +41,7 @@ func TestReplicasGoToANewZone(t *testing.T) {
 }
 
 func TestASmallZoneIsNotFilledUp(t *testing.T) {
-	w := newWorld()
+	w := newTestCluster()
 	w.server("a", "1")
 	w.server("b", "1")
 	w.server("c", "2").Capacity.DiskBytes = 100 * gib
@@ -54,8 +54,8 @@ func TestASmallZoneIsNotFilledUp(t *testing.T) {
 }
 
 // pair returns a test cluster with two machines that are too small to affect the balance.
-func pair(first, second string, rule func(*argonv1.MachineSpec)) world {
-	w := newWorld()
+func pair(first, second string, rule func(*argonv1.MachineSpec)) testCluster {
+	w := newTestCluster()
 	for _, s := range []string{"a", "b"} {
 		w.server(s, "")
 	}
@@ -65,9 +65,9 @@ func pair(first, second string, rule func(*argonv1.MachineSpec)) world {
 }
 
 func TestAffinityViolationsAreFixed(t *testing.T) {
-	for rule, broken := range map[string]func() world{
-		"anti-affinity": func() world { return pair("a", "a", func(s *argonv1.MachineSpec) { s.AntiAffinity = "x" }) },
-		"affinity":      func() world { return pair("a", "b", func(s *argonv1.MachineSpec) { s.Affinity = "x" }) },
+	for rule, broken := range map[string]func() testCluster{
+		"anti-affinity": func() testCluster { return pair("a", "a", func(s *argonv1.MachineSpec) { s.AntiAffinity = "x" }) },
+		"affinity":      func() testCluster { return pair("a", "b", func(s *argonv1.MachineSpec) { s.Affinity = "x" }) },
 	} {
 		moves := broken().converge()
 		if len(moves) != 1 || moves[0].FixesRule != rule {

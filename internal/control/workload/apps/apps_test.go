@@ -126,8 +126,8 @@ func TestMaxUnavailable(t *testing.T) {
 func TestSameRuntimeAndCanReload(t *testing.T) {
 	const current = `container {reload_signal: "SIGHUP" secrets {path: "/k" version: 1} secrets {variable: "K" version: 1}}`
 	for _, tt := range []struct {
-		name, next  string
-		same, hears bool
+		name, next    string
+		same, reloads bool
 	}{
 		{"priority", current + ` priority: PRIORITY_HIGH`, true, true},
 		{"memory", current + ` memory_bytes: 1`, false, false},
@@ -135,8 +135,8 @@ func TestSameRuntimeAndCanReload(t *testing.T) {
 		{"secret variable", strings.Replace(current, `"K" version: 1`, `"K" version: 2`, 1), false, false},
 	} {
 		is, next := parse[argonv1.MachineSpec](t, current), parse[argonv1.MachineSpec](t, tt.next)
-		if same, hears := SameRuntime(is, next), CanReload(is, next); same != tt.same || hears != tt.hears {
-			t.Errorf("%s: SameRuntime = %v, CanReload = %v, want %v and %v", tt.name, same, hears, tt.same, tt.hears)
+		if same, hears := SameRuntime(is, next), CanReload(is, next); same != tt.same || hears != tt.reloads {
+			t.Errorf("%s: SameRuntime = %v, CanReload = %v, want %v and %v", tt.name, same, hears, tt.same, tt.reloads)
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 
 // AccountOn returns the NATS account of the given app instance. It returns "" if the ID is not that
 // of an instance assigned to the given server.
-func AccountOn(st *catalog.State, copyID, serverID string) string {
-	m := st.Machines.Get(copyID)
+func AccountOn(st *catalog.State, instanceID, serverID string) string {
+	m := st.Machines.Get(instanceID)
 	if m.GetInstanceOf() == nil || m.GetAssignment().GetServerId() != serverID {
 		return ""
 	}

@@ -35,7 +35,7 @@ func TestAttachment(t *testing.T) {
 	for seed := range uint64(*realSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			if err := newRealWorld(t, seed, replica.Hooks{}).runWithFaults(); err != nil {
+			if err := newRealtimeFixture(t, seed, replica.Hooks{}).runWithFaults(); err != nil {
 				t.Error(err)
 			}
 		})
@@ -45,7 +45,7 @@ func TestAttachment(t *testing.T) {
 // TestAttachmentOnBrokenReplicas checks that the checker also detects violations in this setup.
 func TestAttachmentOnBrokenReplicas(t *testing.T) {
 	for seed := range uint64(20) {
-		if err := newRealWorld(t, seed, replica.Hooks{AckBeforeWrite: true}).runWithFaults(); err != nil {
+		if err := newRealtimeFixture(t, seed, replica.Hooks{AckBeforeWrite: true}).runWithFaults(); err != nil {
 			return
 		}
 	}
@@ -55,7 +55,7 @@ func TestAttachmentOnBrokenReplicas(t *testing.T) {
 // TestRollIntervalFollowsClusterSize checks that a volume that stays attached while its cluster
 // grows also rolls its generation less often.
 func TestRollIntervalFollowsClusterSize(t *testing.T) {
-	w := newRealWorld(t, 1, replica.Hooks{})
+	w := newRealtimeFixture(t, 1, replica.Hooks{})
 	var every atomic.Int64
 	every.Store(int64(time.Millisecond))
 	w.every = func() time.Duration { return time.Duration(every.Load()) }
@@ -99,7 +99,7 @@ func offset(sector int) int64 {
 
 // host is a server with one replica.
 type host struct {
-	*realWorld
+	*realtimeFixture
 	name  string
 	fs    *simfs.FS
 	boot  int
@@ -114,7 +114,7 @@ type host struct {
 
 // realtimeFixture is a volume with three replicas and its clients, which run the production code in
 // real time.
-type realWorld struct {
+type realtimeFixture struct {
 	*testing.T
 	rng     *rand.Rand
 	hooks   replica.Hooks
@@ -129,11 +129,11 @@ type realWorld struct {
 	values  value
 }
 
-func newRealWorld(t *testing.T, seed uint64, hooks replica.Hooks) *realWorld {
-	w := &realWorld{T: t, rng: rand.New(rand.NewPCG(seed, 0)), hooks: hooks, records: storetest.NewRecords(), checker: NewChecker(realSectors)}
+func newRealtimeFixture(t *testing.T, seed uint64, hooks replica.Hooks) *realtimeFixture {
+	w := &realtimeFixture{T: t, rng: rand.New(rand.NewPCG(seed, 0)), hooks: hooks, records: storetest.NewRecords(), checker: NewChecker(realSectors)}
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: realSize, DesiredReplicas: 3, NextReplicaId: 4}
 	for n := range uint32(3) {
-		h := &host{realWorld: w, name: fmt.Sprintf("s%d", n+1), fs: simfs.New(rand.New(rand.NewPCG(seed, uint64(n+1))))}
+		h := &host{realtimeFixture: w, name: fmt.Sprintf("s%d", n+1), fs: simfs.New(rand.New(rand.NewPCG(seed, uint64(n+1))))}
 		w.hosts = append(w.hosts, h)
 		h.start()
 		info, err := h.store.Create(replica.CreateSpec{VolumeID: volumeID, ReplicaID: n + 1, Size: realSize})
@@ -146,7 +146,7 @@ func newRealWorld(t *testing.T, seed uint64, hooks replica.Hooks) *realWorld {
 	return w
 }
 
-func (w *realWorld) must(err error) {
+func (w *realtimeFixture) must(err error) {
 	w.Helper()
 	if err != nil {
 		w.Fatal(err)
@@ -234,7 +234,7 @@ func (d dialer) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 }
 
 // attach attaches the volume on a host.
-func (w *realWorld) attach(at *host) *mirror.Attachment {
+func (w *realtimeFixture) attach(at *host) *mirror.Attachment {
 	config := mirror.DefaultConfig()
 	config.RollEvery = rollEvery
 	a, err := mirror.Attach(w.Context(), mirror.Options{
@@ -253,7 +253,7 @@ func (w *realWorld) attach(at *host) *mirror.Attachment {
 }
 
 // use reads and writes until the attachment ends or stop is closed.
-func (w *realWorld) use(a *mirror.Attachment, primary int, rng *rand.Rand, stop <-chan struct{}) {
+func (w *realtimeFixture) use(a *mirror.Attachment, primary int, rng *rand.Rand, stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
@@ -267,7 +267,7 @@ func (w *realWorld) use(a *mirror.Attachment, primary int, rng *rand.Rand, stop 
 }
 
 // operate performs one random operation on the volume and records its result.
-func (w *realWorld) operate(a *mirror.Attachment, primary int, rng *rand.Rand) error {
+func (w *realtimeFixture) operate(a *mirror.Attachment, primary int, rng *rand.Rand) error {
 	first := rng.IntN(realSectors)
 	n := 1 + rng.IntN(sectorsPerRegion-first%sectorsPerRegion)
 	r := &volume.Request{Off: offset(first), Len: int64(n) * volume.SectorSize}
@@ -307,7 +307,7 @@ func (w *realWorld) operate(a *mirror.Attachment, primary int, rng *rand.Rand) e
 }
 
 // runWithFaults uses the volume while hosts fail, and returns the checker's verdict.
-func (w *realWorld) runWithFaults() error {
+func (w *realtimeFixture) runWithFaults() error {
 	for range 4 {
 		at := w.hosts[w.rng.IntN(3)]
 		a := w.attach(at)
@@ -340,7 +340,7 @@ func (w *realWorld) runWithFaults() error {
 
 // fail injects a fault on a host other than the primary. It waits for all replicas to be in sync
 // before and after the fault, so that overlapping faults cannot lose an acknowledged write.
-func (w *realWorld) fail(primary *host) {
+func (w *realtimeFixture) fail(primary *host) {
 	w.waitForAllInSync()
 	time.Sleep(time.Duration(w.rng.IntN(int(200 * time.Millisecond))))
 	h := w.hosts[w.rng.IntN(3)]
@@ -356,7 +356,7 @@ func (w *realWorld) fail(primary *host) {
 
 // waitForAllInSync waits until every replica is in sync. A crashed replica stays recorded as in
 // sync until the primary notices, so waitForAllInSync also waits for its incarnation to change.
-func (w *realWorld) waitForAllInSync() {
+func (w *realtimeFixture) waitForAllInSync() {
 	for range 1000 {
 		whole := true
 		for _, h := range w.hosts {

@@ -21,7 +21,7 @@ import (
 func withSnapshots(t *testing.T, o Options, replicas int, shared bool) *world {
 	t.Helper()
 	w := newWorld(o)
-	w.think, w.quiet, w.rotten = 20*time.Millisecond, true, true
+	w.think, w.quiet, w.corruptionInjected = 20*time.Millisecond, true, true
 	if err := w.build(replicas); err != nil {
 		t.Fatal(err)
 	}

@@ -12,8 +12,8 @@ import (
 // on the server and the other disk keep working.
 
 // siblingDisk returns the other disk of the same server, or nil if there is none.
-func (s *server) twin() *server {
-	if !s.w.twins || s.number > 2 {
+func (s *server) siblingDisk() *server {
+	if !s.w.twoDisks || s.number > 2 {
 		return nil
 	}
 	return s.w.servers[2-s.number]
@@ -22,7 +22,7 @@ func (s *server) twin() *server {
 // killDisk makes every read, write and sync fail for a while, provided that another in-sync replica
 // is intact. Unlike with breakDisk, the replica cannot persist its failure.
 func (s *server) killDisk() bool {
-	if s.twin() == nil || !s.up || s.dead || s.diskBroken || !s.w.hasOtherIntactReplica(s) {
+	if s.siblingDisk() == nil || !s.up || s.dead || s.diskBroken || !s.w.hasOtherIntactReplica(s) {
 		return false
 	}
 	s.w.trace("disk %d of %s dies", s.number, s.name)
@@ -47,7 +47,7 @@ func (w *world) countDiskOnlyFailures(before, after *argonv1.Volume) {
 		return s.number <= len(v.GetReplicas()) && v.GetReplicas()[s.number-1].GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	}
 	for _, s := range w.servers {
-		if s.dead && s.up && in(before, s) && !in(after, s) && in(after, s.twin()) {
+		if s.dead && s.up && in(before, s) && !in(after, s) && in(after, s.siblingDisk()) {
 			w.stats.DiskOnlyFailures++
 		}
 	}

@@ -142,7 +142,7 @@ func (w *world) rollBackTo(id uint32, content []byte) {
 }
 
 // onVolumeChange updates the checker and the statistics after the volume record has changed.
-func (w *world) follow(before, after *argonv1.Volume) {
+func (w *world) onVolumeChange(before, after *argonv1.Volume) {
 	if before.GetRollbackTo() != 0 && after.GetRollbackTo() == 0 {
 		w.trace("rollback complete")
 		for _, id := range w.rollback {
@@ -153,7 +153,7 @@ func (w *world) follow(before, after *argonv1.Volume) {
 	}
 	if after.GetScrub().GetFinished() > before.GetScrub().GetFinished() {
 		w.stats.Scrubs++
-		if s := after.GetScrub(); s.GetRepaired()+s.GetUnresolved() > 0 && !w.rotten {
+		if s := after.GetScrub(); s.GetRepaired()+s.GetUnresolved() > 0 && !w.corruptionInjected {
 			w.fail("scrub found a mismatch although no corruption was injected: %v", s)
 		}
 	}

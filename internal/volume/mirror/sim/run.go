@@ -20,7 +20,7 @@ func Run(o Options) Result {
 		o.Length = 20 * time.Second
 	}
 	w := newWorld(o)
-	w.based, w.twins, w.eagerShedding = o.Seed%3 == 0, o.Seed%5 == 4, o.Seed%7 >= 5
+	w.based, w.twoDisks, w.eagerShedding = o.Seed%3 == 0, o.Seed%5 == 4, o.Seed%7 >= 5
 	if err := w.build(1 + w.rng.IntN(3)); err != nil {
 		w.fail("build simulation: %w", err)
 		return w.result()
@@ -61,7 +61,7 @@ func (w *world) build(replicas int) error {
 	// There is one more server than replicas, because a primary need not have a local replica.
 	for n := 1; n <= replicas+1; n++ {
 		s := newServer(w, n)
-		if w.twins && n == 2 {
+		if w.twoDisks && n == 2 {
 			s.name = w.servers[0].name
 		}
 		w.servers = append(w.servers, s)

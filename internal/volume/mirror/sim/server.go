@@ -60,7 +60,7 @@ func newServer(w *world, number int) *server {
 
 func (s *server) open() error {
 	var fs layer.FS = s.fs
-	if s.w.twins {
+	if s.w.twoDisks {
 		fs = disk{fs, s}
 	}
 	store, err := replica.Open(replica.Options{

@@ -284,7 +284,7 @@ func TestRetire(t *testing.T) {
 func TestScrubRepairs(t *testing.T) {
 	for seed := range uint64(10) {
 		w := newWorld(Options{Seed: seed})
-		w.think, w.rotten = 100*time.Millisecond, true
+		w.think, w.corruptionInjected = 100*time.Millisecond, true
 		if err := w.build(2 + int(seed%2)); err != nil {
 			t.Fatal(err)
 		}

@@ -68,7 +68,7 @@ type world struct {
 	// retireReplicas enables occasional replica retirement.
 	retireReplicas bool
 	// twoDisks puts the first two replicas on two disks of one server.
-	twins bool
+	twoDisks bool
 	// eagerShedding makes primaries treat a slightly delayed replica as slow.
 	eagerShedding bool
 	// based gives the volume a base image.
@@ -77,7 +77,7 @@ type world struct {
 	// use, or 0 for none.
 	late uint32
 	// corruptionInjected is true if silent corruption has been injected.
-	rotten bool
+	corruptionInjected bool
 	// uncompacted prevents servers from reclaiming the space of deleted snapshots.
 	uncompacted bool
 	// think is the client's maximum pause between requests. With a long pause, few regions are
@@ -167,7 +167,7 @@ func (w *world) reachable(from, to int) bool {
 func (w *world) link(from, to int) [2]int {
 	l := [2]int{from, to}
 	for i := range l {
-		if w.twins && l[i] == 2 {
+		if w.twoDisks && l[i] == 2 {
 			l[i] = 1
 		}
 	}
@@ -239,7 +239,7 @@ func (c *catalog) commit(v *argonv1.Volume) {
 	c.w.noteRejoined(before, v)
 	c.w.countDiskOnlyFailures(before, v)
 	c.volume = v
-	c.w.follow(before, v)
+	c.w.onVolumeChange(before, v)
 	for _, s := range c.w.servers {
 		c.w.after(c.w.between(time.Millisecond, 500*time.Millisecond), func() { s.observe(v) })
 	}
