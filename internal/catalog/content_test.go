@@ -212,7 +212,7 @@ func TestFullCatalog(t *testing.T) {
 	for what, err := range map[string]error{
 		"a new record": s.Machines.Create(ctx, machine("new")), "user data": change(boot), "a long label": change(labels),
 	} {
-		if !errors.Is(err, catalog.ErrFull) || !strings.Contains(err.Error(), "argon status") {
+		if !errors.Is(err, catalog.ErrFull) || !strings.Contains(err.Error(), "remove unneeded machines") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}

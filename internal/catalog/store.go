@@ -134,7 +134,7 @@ func readSchema(ctx context.Context, e etcd) (string, error) {
 }
 
 func errNoCluster() error {
-	return fmt.Errorf("catalog: %w: etcd is empty or holds other data; check --dir, and see `argon init` and `argon join`", ErrNoCluster)
+	return fmt.Errorf("catalog: %w: etcd is empty or holds other data; check --dir", ErrNoCluster)
 }
 
 // checkSchema rejects a schema version that this binary does not support.

@@ -16,19 +16,19 @@ import (
 func TestRemediesAreValidCommands(t *testing.T) {
 	// The values are KIND or KIND:ARGUMENT. An action without an entry is tested with a machine.
 	targets := map[string]string{
-		"LIST":           "app checkpoint client disk floating-ip image machine network rule secret server token volume",
+		"LIST":           "app checkpoint client disk floating-ip image machine network profile rule secret server token volume",
 		"LIST_SNAPSHOTS": "volume machine",
 		"SHOW":           "app checkpoint cluster machine server volume",
 		"READ_HELP":      "app secret",
 		"CREATE":         "client cluster machine network network:range secret token",
 		"RUN_APP_IMAGE":  "app machine",
-		"UPDATE":         "floating-ip volume volume:replicas server:roles",
-		"REMOVE":         "app rule snapshot volume",
+		"UPDATE":         "floating-ip volume volume:replicas server:roles server:labels cluster:cpu cluster:max-unpacked-image",
+		"REMOVE":         "app rule server snapshot volume",
 		"START":          "app machine",
 		"INSERT_MEDIUM":  "machine:cd machine:floppy",
 	}
 	// The user replaces these placeholders with values that the flags can parse.
-	values := strings.NewReplacer("--replicas N", "--replicas 2", "ROLES", "vote", "RANGE", "192.0.2.10-192.0.2.20")
+	values := strings.NewReplacer("--replicas N", "--replicas 2", "ROLES", "vote", "LEVEL", "v2", "SIZE", "1GiB", "RANGE", "192.0.2.10-192.0.2.20")
 	for number, name := range argonv1.RemedyAction_name {
 		if number == 0 {
 			continue

@@ -8,6 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/rpc/backend"
 )
 
 // Introduce implements rpc.Local.
@@ -20,7 +21,8 @@ func (s *server) Introduce(who ops.Caller, req *argonv1.IntroduceRequest) (*argo
 
 // Meet implements rpc.Local.
 func (s *server) Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error) {
-	return s.member.Discovery.Meet(ctx, addresses)
+	met, err := s.member.Discovery.Meet(ctx, addresses)
+	return met, backend.WithRemedies(err)
 }
 
 // Readdress implements rpc.Local. It restarts the daemon, which then serves at the new address and

@@ -320,7 +320,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 func (s *server) rpcParts(m *memberParts) *ops.Parts {
 	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
-		Members: s.member.Admin(), Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, Secrets: m.secrets.Keys(),
+		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, Secrets: m.secrets.Keys(),
 		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror},
 		Consoles:  backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		Guests:    backend.Guests{Agent: m.agent},

@@ -31,6 +31,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/rpc"
+	"github.com/argon-cluster/argon/internal/rpc/backend"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
@@ -364,7 +365,8 @@ func (s *server) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.J
 			return nil, err
 		}
 		req.OwnAddress = address
-		return s.member.Join(ctx, req)
+		res, err := s.member.Join(ctx, req)
+		return res, backend.WithRemedies(err)
 	})
 }
 

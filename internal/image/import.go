@@ -87,7 +87,7 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	}
 	defer g.Close()
 	if n := len(g.Disks()); n != 1 {
-		return nil, notImagef("the OVA contains %d disks, but an image holds only one: use `argon machine import` to import them all", n)
+		return nil, fmt.Errorf("the OVA contains %d disks, but %w", n, ErrSingleDisk)
 	}
 	if g.disks[0].empty {
 		return nil, notImagef("cannot create an image: the OVA's only disk is empty")

@@ -45,6 +45,9 @@ func ParseFormat(word string) (Format, error) {
 // format, is truncated or references other files. The error text gives the reason.
 var ErrNotImage = errors.New("not a usable image")
 
+// ErrSingleDisk is returned for an OVA that does not have exactly one disk. It matches ErrNotImage.
+var ErrSingleDisk = notImagef("an image holds only one")
+
 // MaxSize is the maximum virtual size of an image in bytes. It equals the limit for volumes, which
 // are created from images.
 const MaxSize = volume.MaxSize

@@ -31,6 +31,9 @@ var ErrNoSpace = errors.New("no space left for the image")
 // ErrChecksum indicates that the data does not match the expected checksum.
 var ErrChecksum = errors.New("wrong checksum")
 
+// ErrUnpackLimit identifies the cluster setting as the limit that an unpacked app image exceeded.
+var ErrUnpackLimit = errors.New("that is the cluster's max-unpacked-image setting")
+
 // Options configures a Store.
 type Options struct {
 	// Dir is the image directory. It is created if it does not exist.

@@ -31,7 +31,7 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 		t.Fatalf("the record's source is %q: %v", image.GetSource(), err)
 	}
 	_, err = upload(&argonv1.ImportImageRequest_Header{Name: "local", Url: "https://127.0.0.1:1/a.img"})
-	wantError(t, err, connect.CodeInvalidArgument, "--add-import-allow 127.0.0.1:")
+	wantError(t, err, connect.CodeInvalidArgument, "[ALLOW_IMPORT cluster 127.0.0.1:1]")
 
 	// Earlier versions stored the password.
 	_, err = w.store.Images.Update(t.Context(), image.GetMeta().GetId(), func(i *argonv1.Image) error {

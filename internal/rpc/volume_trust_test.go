@@ -79,7 +79,7 @@ func TestAppNeedsTrustedVolumes(t *testing.T) {
 	w.updateVolume("data-2", func(v *argonv1.Volume) { v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED })
 	req := &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets()}
 	req.Spec.Instances, req.Spec.Volumes = 2, []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data"}}
-	wantError(t, second(call(t, w.apps.CreateApp, req)), connect.CodeFailedPrecondition, "argon volume trust data-2")
+	wantError(t, second(call(t, w.apps.CreateApp, req)), connect.CodeFailedPrecondition, "[TRUST volume data-2]")
 	w.must(w.trust("data-2"))
 	w.must(second(call(t, w.apps.CreateApp, req)))
 }

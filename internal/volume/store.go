@@ -134,3 +134,6 @@ type Note struct {
 
 // ErrDeposed ends or rejects an attachment because the volume has a newer primary.
 var ErrDeposed = errors.New("the volume was attached elsewhere")
+
+// ErrForeignDisk is returned for a disk that cannot be added because it belongs to another cluster.
+var ErrForeignDisk = errors.New("the disk holds replicas of another Argon cluster")

@@ -12,13 +12,14 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/image"
 )
 
 // unpackLimit is the number of bytes that one container image may take when it is unpacked.
 type unpackLimit struct {
 	bytes int64
-	// reason names the source of the limit and how to raise it.
-	reason string
+	// reason names the source of the limit.
+	reason error
 }
 
 // newUnpackLimit returns the cluster's limit, or half of the free space in dir if that is less.
@@ -28,15 +29,15 @@ func newUnpackLimit(settings *argonv1.Settings, dir string) (unpackLimit, error)
 		return unpackLimit{}, err
 	}
 	if limit := record.MaxUnpackedImageBytes(settings); limit <= free/2 {
-		return unpackLimit{int64(limit), "raise it with `argon cluster set --max-unpacked-image`"}, nil
+		return unpackLimit{int64(limit), image.ErrUnpackLimit}, nil
 	}
-	return unpackLimit{int64(max(1, free/2)), "that is half of the free space in " + dir}, nil
+	return unpackLimit{int64(max(1, free/2)), fmt.Errorf("that is half of the free space in %s", dir)}, nil
 }
 
 // explain adds the limit's value and source to err if err was caused by the limit.
 func (l unpackLimit) explain(err error) error {
 	if errors.Is(err, rootfs.ErrTooLarge) {
-		return fmt.Errorf("%w (the limit is %s; %s)", err, humanize.IBytes(uint64(l.bytes)), l.reason)
+		return fmt.Errorf("%w (the limit is %s; %w)", err, humanize.IBytes(uint64(l.bytes)), l.reason)
 	}
 	return err
 }

@@ -187,7 +187,7 @@ func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, 
 	if isPreemptible(st, v) {
 		return "" // The other server releases a maintenance attachment when a user asks for the volume, so it does not block the attach.
 	}
-	return fmt.Sprintf("volume %s is attached on server %s, by `argon volume connect`, an export or an import", name, other)
+	return fmt.Sprintf("volume %s is attached on server %s, by an NBD connection, an export or an import", name, other)
 }
 
 // isPreemptible reports whether a volume is attached on a live server only for maintenance. That

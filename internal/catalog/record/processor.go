@@ -2,6 +2,7 @@ package record
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"iter"
 
@@ -66,12 +67,15 @@ func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 	}
 }
 
+// ErrCPUPassthrough means that a guest can only migrate to a server with the same CPU model.
+var ErrCPUPassthrough = errors.New("guest uses host CPU passthrough")
+
 // ProcessorFits returns an error if a running KVM guest is known to be incompatible with a server's
 // CPU.
 func ProcessorFits(h *argonv1.Hardware, s *argonv1.Server) error {
 	switch p := h.GetCpuLevel(); {
 	case p == cpuLevelHost && h.GetCpuName() != s.GetCpuName():
-		return fmt.Errorf("guest uses host CPU passthrough of %s, but the target server has %s: stop the machine first, and see `argon cluster set --cpu`", h.GetCpuName(), s.GetCpuName())
+		return fmt.Errorf("%w of %s, but the target server has %s: stop the machine first", ErrCPUPassthrough, h.GetCpuName(), s.GetCpuName())
 	case p > cpuLevelHost && s.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED && s.GetCpuLevel() < p:
 		return fmt.Errorf("guest was started with CPU level %s, but the target server has %s: stop the machine first", FormatEnum(p), FormatEnum(s.GetCpuLevel()))
 	}

@@ -17,6 +17,5 @@ func Trusted(v *argonv1.Volume) bool {
 
 // UntrustedError explains why a container cannot mount v.
 func UntrustedError(v *argonv1.Volume) error {
-	return fmt.Errorf("volume %[1]s is untrusted: an image, an import, a machine or a client has written its file system; "+
-		"run `argon volume trust %[1]s` to let servers mount it", v.GetMeta().GetName())
+	return fmt.Errorf("volume %s is untrusted: an image, an import, a machine or a client has written its file system", v.GetMeta().GetName())
 }

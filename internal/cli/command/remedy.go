@@ -49,7 +49,7 @@ var adviceByAction = map[argonv1.RemedyAction]advice{
 	argonv1.RemedyAction_REMEDY_ACTION_RESTORE:                {"if that cluster is lost, see", "help cluster restore"},
 	argonv1.RemedyAction_REMEDY_ACTION_TRUST:                  {"let servers mount the volume with", "volume trust {name}"},
 	argonv1.RemedyAction_REMEDY_ACTION_ALLOW_IMPORT:           {"if you trust the destination, allow it with", "cluster set --add-import-allow {arg}"},
-	argonv1.RemedyAction_REMEDY_ACTION_IMPORT_MACHINE:         {"import all disks with", "machine import FILE"},
+	argonv1.RemedyAction_REMEDY_ACTION_IMPORT_MACHINE:         {"import all disks with", "machine import {name} FILE"},
 	argonv1.RemedyAction_REMEDY_ACTION_PROMOTE:                {"if no replica can come back, see", "help volume promote"},
 }
 

@@ -189,11 +189,24 @@ func checkLoopback(s *argonv1.Server, own string) error {
 	return nil
 }
 
+// RecordError means that the record of a server prevents a join until that server is removed.
+type RecordError struct {
+	// Server is the name of the server.
+	Server string
+	Err    error
+}
+
+// Error returns the message of the underlying error.
+func (e *RecordError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the underlying error.
+func (e *RecordError) Unwrap() error { return e.Err }
+
 // CheckConflicts returns an error if s has the same name or address as another server.
 func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 	for _, other := range servers {
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
-			return fmt.Errorf("server %q %w: choose another name with --name, or remove the existing server with `argon server rm`", s.GetMeta().GetName(), catalog.ErrExists)
+			return &RecordError{Server: other.GetMeta().GetName(), Err: fmt.Errorf("server %q %w: choose another name with --name", s.GetMeta().GetName(), catalog.ErrExists)}
 		}
 		if data := s.GetDataAddress(); data != "" && other.GetDataPort() == s.GetDataPort() &&
 			(record.SameAddress(other.GetAddress(), data) || record.SameAddress(other.GetDataAddress(), data)) {
@@ -201,8 +214,8 @@ func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 		}
 		if record.SameAddress(other.GetAddress(), s.GetAddress()) && (other.GetPeerPort() == s.GetPeerPort() || other.GetEtcdPort() == s.GetEtcdPort() ||
 			other.GetApiPort() == s.GetApiPort() || other.GetDataPort() == s.GetDataPort()) {
-			return fmt.Errorf("address %s belongs to server %s: remove that server with `argon server rm`, or use another address or other ports: %w",
-				s.GetAddress(), other.GetMeta().GetName(), catalog.ErrExists)
+			return &RecordError{Server: other.GetMeta().GetName(), Err: fmt.Errorf("address %s belongs to server %s: use another address or other ports: %w",
+				s.GetAddress(), other.GetMeta().GetName(), catalog.ErrExists)}
 		}
 	}
 	return nil

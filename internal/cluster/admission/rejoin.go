@@ -36,12 +36,15 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 			continue
 		}
 		if s.GetCertificateSerial() != who.Serial {
-			return nil, fmt.Errorf("server %s has already rejoined with another certificate: remove it with `argon server rm` and join again", s.GetMeta().GetName())
+			return nil, &RecordError{Server: s.GetMeta().GetName(), Err: fmt.Errorf("server %s has already rejoined with another certificate, and must be removed before it joins again", s.GetMeta().GetName())}
 		}
 		return s, nil
 	}
 	return &argonv1.Server{Meta: &argonv1.Meta{Id: who.ID}}, nil
 }
+
+// ErrNotFormerMember means that a server cannot rejoin, and must join as a new server.
+var ErrNotFormerMember = errors.New("the server was not part of an earlier incarnation")
 
 func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, error) {
 	for _, text := range c.GetFormerCaCertificatesPem() {
@@ -53,7 +56,7 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 			return who, nil
 		}
 	}
-	return pki.Identity{}, fmt.Errorf("the server was not part of an earlier incarnation of cluster %s: empty its directory and use `argon join`", c.GetName())
+	return pki.Identity{}, fmt.Errorf("%w of cluster %s: empty its directory first", ErrNotFormerMember, c.GetName())
 }
 
 // rejoinedRecord returns the record of a rejoining server, which combines its previous identity

@@ -113,13 +113,17 @@ func admissionError(address string, err error) error {
 	var network *net.OpError
 	switch {
 	case errors.Is(err, errOtherCluster):
-		return fmt.Errorf("join at %s: %w: token belongs to another cluster: check the address, or create a token on that cluster", address, ErrToken)
+		return fmt.Errorf("join at %s: %w: token belongs to another cluster: check the address", address, ErrToken)
 	case errors.Is(err, pki.ErrPeerConfined):
 		return fmt.Errorf("join at %s: %w: specify the address of a voter", address, pki.ErrPeerConfined)
 	case errors.As(err, &network):
-		return fmt.Errorf("join at %s: server is unreachable: check the address and that `argon server` is running: %w", address, network)
+		return fmt.Errorf("join at %s: server is unreachable: check the address and that its daemon is running: %w", address, network)
 	case errors.As(err, &answer) && connect.IsWireError(err):
-		return connect.NewError(answer.Code(), fmt.Errorf("join at %s: %s", address, answer.Message()))
+		refusal := connect.NewWireError(answer.Code(), fmt.Errorf("join at %s: %s", address, answer.Message()))
+		for _, detail := range answer.Details() { // The details hold the reason code and the remedies.
+			refusal.AddDetail(detail)
+		}
+		return refusal
 	default:
 		return fmt.Errorf("join at %s: %w", address, err)
 	}

@@ -63,7 +63,7 @@ func (t Token) String() string {
 
 // ParseToken parses a token's text form. It returns ErrToken if the text is malformed.
 func ParseToken(text string) (Token, error) {
-	const advice = "copy the complete token from the output of `argon token create`"
+	const advice = "check that the token was copied completely"
 	parts := strings.Split(strings.TrimSpace(text), ".")
 	if len(parts) != 4 || parts[0] != tokenVersion {
 		return Token{}, fmt.Errorf("%w: not an Argon join token: %s", ErrToken, advice)
@@ -100,11 +100,11 @@ func (t Token) secretHash() []byte {
 func (t Token) check(rec *argonv1.Token, now time.Time) error {
 	switch {
 	case subtle.ConstantTimeCompare(t.secretHash(), rec.GetSecretHash()) != 1:
-		return fmt.Errorf("%w: unknown to this cluster or deleted: create one with `argon token create`", ErrToken)
+		return fmt.Errorf("%w: unknown to this cluster or deleted", ErrToken)
 	case rec.GetUsedBy() != "":
-		return fmt.Errorf("%w: already used: create another with `argon token create`", ErrToken)
+		return fmt.Errorf("%w: already used", ErrToken)
 	case !now.Before(rec.GetExpires().AsTime()):
-		return fmt.Errorf("%w: expired at %s: create another with `argon token create`", ErrToken, rec.GetExpires().AsTime().UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: expired at %s", ErrToken, rec.GetExpires().AsTime().UTC().Format(time.RFC3339))
 	}
 	return nil
 }
@@ -118,6 +118,9 @@ func recordTokenUse(rec *argonv1.Token, serverID string) {
 	}
 }
 
+// ErrLabels is returned when a joining server without the vote role requests labels.
+var ErrLabels = errors.New("a server without the vote role cannot choose its labels")
+
 // grantRoles limits a joining server to the roles that its token allows. A server that requested no
 // roles gets the token's roles, unless it is a witness or rejoins with an existing record. It
 // returns ErrToken if the token does not allow the roles.
@@ -126,14 +129,14 @@ func grantRoles(s *argonv1.Server, tok *argonv1.Token, asked []argonv1.Role, ret
 		has := record.Roles(s)
 		granted := slices.DeleteFunc(slices.Clone(has), func(r argonv1.Role) bool { return !slices.Contains(allowed, r) })
 		if fixed := len(asked) > 0 || s.GetWitness() || returning; len(granted) == 0 || fixed && len(granted) < len(has) {
-			return fmt.Errorf("%w: it allows only the roles %s: request those with --roles, or create another with `argon token create`", ErrToken, record.RoleList(allowed))
+			return fmt.Errorf("%w: it allows only the roles %s: request those with --roles", ErrToken, record.RoleList(allowed))
 		}
 		if len(granted) < len(has) {
 			record.SetRoles(s, granted)
 		}
 	}
 	if record.LacksRole(s, record.RoleVote) && !returning && len(s.GetMeta().GetLabels()) > 0 {
-		return errors.New("a server without the vote role cannot choose its labels: set them with `argon server set --label`")
+		return ErrLabels
 	}
 	return nil
 }

@@ -140,7 +140,7 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 func introductionError(hostPort string, err error) error {
 	var network *net.OpError
 	if errors.As(err, &network) || errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("no server of this cluster responds at %s: check the address and that `argon server` is running there: %w", hostPort, err)
+		return fmt.Errorf("no server of this cluster responds at %s: check the address and that the daemon is running there: %w", hostPort, err)
 	}
 	return fmt.Errorf("no server of this cluster responds at %s: %w", hostPort, err)
 }

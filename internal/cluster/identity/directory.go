@@ -221,7 +221,7 @@ func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
 func (d Dir) AppData(id string) string { return filepath.Join(d.Path("keys"), id) }
 
 // ErrUnconfigured is returned before the server has created or joined a cluster.
-var ErrUnconfigured = errors.New("this server is not part of a cluster: run `argon init` or `argon join`")
+var ErrUnconfigured = errors.New("this server is not part of a cluster")
 
 // ErrRemoved is returned when the server is no longer a member of its cluster.
 var ErrRemoved = errors.New("this server was removed from its cluster")

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
@@ -141,7 +142,8 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 		case r.Kind == "app image", r.Kind == "image" && isFile(r.Name):
 			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
 		case r.Kind == "secret":
-			err = errors.Join(err, fmt.Errorf("%s: %s: %s: secret %q not found: create it with `argon secret set`", d.Where, d, r.Field, r.Name))
+			err = errors.Join(err, ops.WithRemedies(fmt.Errorf("%s: %s: %s: secret %q not found", d.Where, d, r.Field, r.Name),
+				ops.Remedy(ops.ActionCreate, "secret", r.Name)))
 		default:
 			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %s %q not found in the cluster or the files", d.Where, d, r.Field, r.Kind, r.Name))
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
@@ -43,7 +44,7 @@ func TestApplyPlans(t *testing.T) {
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: ID-nginx-1-27}}}", "", ""},
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: nginx:1.28}}}", "app web: change spec.template.container.imageId nginx-1-27 → nginx:1.28", ""},
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
-		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: secret "key" not found: create it`},
+		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: secret "key" not found [CREATE secret key]`},
 		{"kind: app\nname: web\nlabels: {a: b}", "app web: change labels none → a=b", ""},
 		{"kind: machine\nname: old\nlabels: {role: db}", "", ""},
 		{"kind: machine\nname: old\nlabels: {role: web}", "machine old: change labels role=db → role=web", ""},
@@ -67,7 +68,7 @@ func TestApplyPlans(t *testing.T) {
 		}
 		steps, err := sampleState().Plan(list)
 		if tt.err != "" {
-			if err == nil || !strings.Contains(err.Error(), tt.err) {
+			if err == nil || !strings.Contains(opstest.Describe(err), tt.err) {
 				t.Errorf("%s: %v, want %q", tt.text, err, tt.err)
 			}
 			continue

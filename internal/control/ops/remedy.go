@@ -7,6 +7,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/volume"
 )
 
 // The actions of remedies. See error.proto for their meanings.
@@ -84,13 +91,38 @@ func WithRemedies(err error, remedies ...*argonv1.Remedy) error {
 	return &remedyError{err, remedies}
 }
 
-// RemediesOf returns the remedies that are attached to err or to an error that err wraps.
+// RemediesOf returns the remedies that are attached to err or to an error that err wraps. If
+// there are none, it returns the remedies for err's cause.
 func RemediesOf(err error) []*argonv1.Remedy {
 	if coded := (*Error)(nil); errors.As(err, &coded) {
 		return slices.Clone(coded.Detail.GetRemedies())
 	}
 	if plain := (*remedyError)(nil); errors.As(err, &plain) {
 		return slices.Clone(plain.remedies)
+	}
+	return remediesForCause(err)
+}
+
+// remediesForCause returns the remedies that apply to an error regardless of where it arose.
+func remediesForCause(err error) []*argonv1.Remedy {
+	var destination *fetch.NotAllowedError
+	switch {
+	case errors.As(err, &destination):
+		return []*argonv1.Remedy{RemedyWith(ActionAllowImport, "cluster", "", destination.Entry)}
+	case errors.Is(err, catalog.ErrFull):
+		return []*argonv1.Remedy{Remedy(ActionShow, "cluster", "")}
+	case errors.Is(err, catalog.ErrNoCluster):
+		return []*argonv1.Remedy{Remedy(ActionCreate, "cluster", ""), Remedy(ActionJoin, "cluster", "")}
+	case errors.Is(err, record.ErrCPUPassthrough), errors.Is(err, placement.ErrCPULevel):
+		return []*argonv1.Remedy{RemedyWith(ActionUpdate, "cluster", "", "cpu")}
+	case errors.Is(err, hardware.ErrUnknownProfile):
+		return []*argonv1.Remedy{Remedy(ActionList, "profile", "")}
+	case errors.Is(err, image.ErrSingleDisk):
+		return []*argonv1.Remedy{Remedy(ActionImportMachine, "machine", "")}
+	case errors.Is(err, image.ErrUnpackLimit):
+		return []*argonv1.Remedy{RemedyWith(ActionUpdate, "cluster", "", "max-unpacked-image")}
+	case errors.Is(err, volume.ErrForeignDisk):
+		return []*argonv1.Remedy{Remedy(ActionRestore, "cluster", "")}
 	}
 	return nil
 }

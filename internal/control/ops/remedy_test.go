@@ -12,6 +12,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/volume"
 )
 
 // adviceSources are the path prefixes of the code that builds warnings, advice and README text. Only
@@ -84,5 +93,28 @@ func TestRemediesSurviveWrapping(t *testing.T) {
 		if got := RemediesOf(err); len(got) != 1 || got[0].GetAction() != ActionList || got[0].GetKind() != "volume" {
 			t.Errorf("%s: got remedies %v, want one that lists volumes", name, got)
 		}
+	}
+}
+
+func TestRemediesForCause(t *testing.T) {
+	for cause, want := range map[error]argonv1.RemedyAction{
+		&fetch.NotAllowedError{}:   ActionAllowImport,
+		catalog.ErrFull:            ActionShow,
+		catalog.ErrNoCluster:       ActionCreate,
+		record.ErrCPUPassthrough:   ActionUpdate,
+		placement.ErrCPULevel:      ActionUpdate,
+		hardware.ErrUnknownProfile: ActionList,
+		image.ErrSingleDisk:        ActionImportMachine,
+		image.ErrUnpackLimit:       ActionUpdate,
+		volume.ErrForeignDisk:      ActionRestore,
+	} {
+		for _, err := range []error{fmt.Errorf("call: %w", cause), Invalidf("call: %w", cause)} {
+			if got := RemediesOf(err); len(got) == 0 || got[0].GetAction() != want {
+				t.Errorf("%v: got remedies %v, want %v", err, got, want)
+			}
+		}
+	}
+	if got := RemediesOf(image.ErrNotImage); got != nil {
+		t.Errorf("got remedies %v, want none", got)
 	}
 }

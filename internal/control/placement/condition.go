@@ -73,7 +73,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(errors.New("no available server has a CPU compatible with the one the machine was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}
 	if d.Level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
-		add(fmt.Errorf("no available server has CPU level %s: see `argon cluster set --cpu`", record.FormatEnum(d.Level)),
+		add(fmt.Errorf("%w %s", ErrCPULevel, record.FormatEnum(d.Level)),
 			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })
 	}
 	return must, only, nil

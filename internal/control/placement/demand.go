@@ -57,6 +57,9 @@ type Demand struct {
 	Held Need
 }
 
+// ErrCPULevel is returned when no eligible server supports the required CPU level.
+var ErrCPULevel = errors.New("no available server has CPU level")
+
 // ErrNoKVM is returned when no eligible server has KVM.
 var ErrNoKVM = errors.New("no available server has KVM")
 

@@ -186,10 +186,13 @@ func (l Setting) Field() string { return string(field(l.Value).Name()) }
 // Word returns the setting's value in its user-facing spelling.
 func (l Setting) Word() string { return record.FormatEnum(l.Value) }
 
+// ErrUnknownProfile is returned by Check for a profile that does not exist.
+var ErrUnknownProfile = errors.New("unknown hardware profile")
+
 // Check returns an error if the model is invalid.
 func Check(m *argonv1.Model) error {
 	if _, ok := LookupProfile(m.GetProfile()); !ok {
-		return fmt.Errorf("unknown hardware profile %q: see `argon machine profile ls`", m.GetProfile())
+		return fmt.Errorf("%w %q", ErrUnknownProfile, m.GetProfile())
 	}
 	if SecureBoot(m) && Resolve(m).GetChipset() != q35 {
 		return errors.New("chipset q35 is required to protect the Secure Boot keys: use chipset q35")

@@ -75,7 +75,7 @@ func (h *Hypervisor) Close() {
 func (h *Hypervisor) binary() (string, error) {
 	path, err := exec.LookPath(h.opts.Binary)
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
-		return "", fmt.Errorf("%s was not found: install QEMU (Debian: qemu-system-x86) or set its path with `argon server --qemu`", h.opts.Binary)
+		return "", fmt.Errorf("%s was not found: install QEMU (Debian: qemu-system-x86) or set its path with the daemon's --qemu flag", h.opts.Binary)
 	}
 	if err != nil {
 		return "", fmt.Errorf("find QEMU executable: %w", err)

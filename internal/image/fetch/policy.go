@@ -39,13 +39,29 @@ func (p Policy) check(host string, addr netip.Addr, port uint16) error {
 			return nil
 		}
 	}
-	endpoint := net.JoinHostPort(host, strconv.Itoa(int(port)))
-	argument := endpoint
-	if _, err := parseEntry(endpoint); err != nil {
-		argument = "HOST:PORT" // never put an untrusted host name from a redirect into a command that the operator may paste
+	refusal := &NotAllowedError{Endpoint: net.JoinHostPort(host, strconv.Itoa(int(port)))}
+	if _, err := parseEntry(refusal.Endpoint); err == nil {
+		refusal.Entry = refusal.Endpoint
 	}
-	return fmt.Errorf("%s has no public address outside the cluster and is %w: if you trust it, run `argon cluster set --add-import-allow %s`", endpoint, ErrNotAllowed, argument)
+	return refusal
 }
+
+// NotAllowedError identifies a destination that the policy rejects. It wraps ErrNotAllowed.
+type NotAllowedError struct {
+	// Endpoint is the host and port. A redirect can set the host to any text.
+	Endpoint string
+	// Entry is the allow list entry for the endpoint, or empty if the endpoint is not a valid entry.
+	// Unlike Endpoint, it is safe to include in a command that the operator may paste.
+	Entry string
+}
+
+// Error names the rejected endpoint.
+func (e *NotAllowedError) Error() string {
+	return fmt.Sprintf("%s has no public address outside the cluster and is %v", e.Endpoint, ErrNotAllowed)
+}
+
+// Unwrap returns ErrNotAllowed.
+func (e *NotAllowedError) Unwrap() error { return ErrNotAllowed }
 
 // canonical removes the zone, and unwraps IPv4-mapped and NAT64 (RFC 6052) addresses.
 func canonical(a netip.Addr) netip.Addr {

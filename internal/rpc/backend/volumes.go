@@ -39,6 +39,8 @@ type connection struct{ *agentvolume.Connection }
 // URI implements ops.Connection; see the NBD project's doc/uri.md.
 func (c connection) URI() string { return nbdURI(c.Disk()) }
 
+func (c connection) Err() error { return WithRemedies(c.Connection.Err()) }
+
 func nbdURI(d hypervisor.Disk) string {
 	u := url.URL{
 		Scheme: "nbd+unix", Path: "/" + d.Export,

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
@@ -197,7 +198,7 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 		case err != nil || dir != fmt.Sprintf("%s/%d", sb.VolumeID, sb.ReplicaID):
 			continue
 		case sb.ClusterID != d.owner.ClusterID:
-			return nil, fmt.Errorf("the disk holds replicas of another Argon cluster (ID %q), possibly the only ones: add it to a server of that cluster, after `argon cluster restore` if the cluster is lost", sb.ClusterID)
+			return nil, fmt.Errorf("%w (ID %q), possibly the only ones: add it to a server of that cluster", volume.ErrForeignDisk, sb.ClusterID)
 		}
 		r := &argonv1.FoundReplica{
 			VolumeId: sb.VolumeID, ReplicaId: sb.ReplicaID, SealedEpoch: sb.SealedEpoch, Incarnation: sb.Incarnation, Based: sb.Base != layer.BaseRef{},

@@ -304,7 +304,7 @@ func (c *Core) PeerAhead(now time.Duration, id uint32, sealed uint64) []Effect {
 		if c.breaks(BreakIgnoreAhead) {
 			return
 		}
-		c.end(fmt.Errorf("replica %d has seen epoch %d, but the catalog has epoch %d: see `argon volume promote`: %w", id, sealed, c.cfg.Epoch, ErrCatalogBehind), false)
+		c.end(fmt.Errorf("replica %d has seen epoch %d, but the catalog has epoch %d, so a replica must be promoted: %w", id, sealed, c.cfg.Epoch, ErrCatalogBehind), false)
 	})
 }
 
@@ -398,7 +398,7 @@ func (c *Core) evictMembers() {
 	switch {
 	case members == 0 || lostMembers < members:
 	case failed > 0:
-		c.end(fmt.Errorf("the disk of the last in-sync replica failed: see `argon volume promote`: %w", ErrReplicasLost), false)
+		c.end(fmt.Errorf("the disk of the last in-sync replica failed, so a replica must be promoted: %w", ErrReplicasLost), false)
 	default:
 		c.end(ErrRestarted, false)
 	}

@@ -60,7 +60,7 @@ const FirstGeneration = 1
 // clean flag (rule I4, first half).
 func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, err error) {
 	if len(inSyncMembers(v)) == 0 && !v.GetRemoving() {
-		return false, fmt.Errorf("volume %s has no in-sync replica yet: wait for one to be created, or see `argon volume promote`", v.GetMeta().GetName())
+		return false, fmt.Errorf("volume %s has no in-sync replica yet: wait for one to be created, or promote a stale replica", v.GetMeta().GetName())
 	}
 	if wasClean, err = volume.Take(v, h, now); err != nil {
 		return false, err

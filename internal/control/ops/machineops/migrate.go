@@ -3,6 +3,7 @@ package machineops
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"google.golang.org/protobuf/proto"
 
@@ -59,6 +60,9 @@ func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (stri
 		return "", ops.NotFound("server", server)
 	}
 	if err := machines.CanReceive(st, m, s.GetMeta().GetId()); err != nil {
+		if errors.Is(err, machines.ErrNoComputeRole) {
+			err = ops.WithRemedies(err, ops.RemedyWith(ops.ActionUpdate, "server", server, "roles"))
+		}
 		return "", ops.Errorf(ops.ReasonUnsuitable, "cannot migrate %s to server %s: %v", ops.Resource{Kind: "machine", Name: name}, server, err)
 	}
 	return s.GetMeta().GetId(), nil

@@ -77,7 +77,8 @@ func CheckTrustedVolumes(st *catalog.State, g *argonv1.App) error {
 	for _, place := range apps.Slots(st, g) {
 		for _, mount := range g.GetSpec().GetVolumes() {
 			if v, ok := ops.ByName(&st.Volumes, apps.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
-				return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}, record.UntrustedError(v))
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}, record.UntrustedError(v)).
+					Suggest(ops.Remedy(ops.ActionTrust, "volume", v.GetMeta().GetName()))
 			}
 		}
 	}

@@ -112,6 +112,9 @@ func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	return d
 }
 
+// ErrNoComputeRole is returned by CanReceive for a server without the compute role.
+var ErrNoComputeRole = errors.New("the server runs no machines, because it lacks the compute role")
+
 // CanReceive returns a one-line error that explains why a running machine cannot migrate to a
 // server, or nil if it can.
 func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
@@ -126,7 +129,7 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 	case s.GetWitness():
 		return errors.New("the server is a witness and runs no machines")
 	case record.LacksRole(s, record.RoleCompute):
-		return errors.New("the server runs no machines: see `argon server set --roles`")
+		return ErrNoComputeRole
 	case !placement.Alive(st, serverID):
 		return errors.New("the server is down")
 	case s.GetDrain() != nil:

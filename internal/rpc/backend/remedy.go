@@ -1,0 +1,43 @@
+package backend
+
+import (
+	"context"
+	"errors"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster"
+	"github.com/argon-cluster/argon/internal/cluster/admission"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// WithRemedies attaches remedies to the errors of the packages that ops does not import. It returns
+// other errors, and nil, unchanged.
+func WithRemedies(err error) error {
+	var conflict *admission.RecordError
+	switch {
+	case errors.As(err, &conflict):
+		return ops.WithRemedies(err, ops.Remedy(ops.ActionRemove, "server", conflict.Server))
+	case errors.Is(err, admission.ErrToken):
+		return ops.WithRemedies(err, ops.Remedy(ops.ActionCreate, "token", ""))
+	case errors.Is(err, admission.ErrLabels):
+		return ops.WithRemedies(err, ops.RemedyWith(ops.ActionUpdate, "server", "", "labels"))
+	case errors.Is(err, admission.ErrNotFormerMember):
+		return ops.WithRemedies(err, ops.Remedy(ops.ActionJoin, "cluster", ""))
+	case errors.Is(err, identity.ErrUnconfigured):
+		return ops.WithRemedies(err, ops.Remedy(ops.ActionCreate, "cluster", ""), ops.Remedy(ops.ActionJoin, "cluster", ""))
+	case errors.Is(err, mirror.ErrReplicasLost), errors.Is(err, mirror.ErrCatalogBehind):
+		return ops.WithRemedies(err, ops.Remedy(ops.ActionPromote, "volume", ""))
+	}
+	return err
+}
+
+// Members implements ops.Members.
+type Members struct{ cluster.Admin }
+
+// Admit admits a joining server, and attaches remedies to a refusal.
+func (m Members) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
+	res, err := m.Admin.Admit(ctx, req)
+	return res, WithRemedies(err)
+}
