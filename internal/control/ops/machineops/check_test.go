@@ -26,7 +26,7 @@ func TestCheckMachine(t *testing.T) {
 	}
 	for wantErr, change := range map[string]func(*argonv1.CreateMachineRequest){
 		"machine name":        func(r *argonv1.CreateMachineRequest) { r.Name = "Web" },
-		"CPUs":                func(r *argonv1.CreateMachineRequest) { r.Spec.Cpus = 1000 },
+		"invalid vCPU count":  func(r *argonv1.CreateMachineRequest) { r.Spec.Cpus = 1000 },
 		"multiple of 1 MiB":   func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = 20*ops.MiB + 1 },
 		"invalid memory size": func(r *argonv1.CreateMachineRequest) { r.Spec.MemoryBytes = ops.MiB },
 		"acceleration":        func(r *argonv1.CreateMachineRequest) { r.Spec.Acceleration = 9 },

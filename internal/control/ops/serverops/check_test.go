@@ -63,7 +63,7 @@ func TestMayRemoveServer(t *testing.T) {
 		"down with a local volume":           {changes: changes{local}, says: "--force"},
 		"other replica's server was removed": {changes: changes{gone}, says: "--force"},
 		"has the only copy":                  {changes: changes{alive, image}, says: "only copy of image debian [EVACUATE server a]"},
-		"down with the only copy":            {changes: changes{image}, says: "only copy of image debian: start it"},
+		"down with the only copy":            {changes: changes{image}, says: "only copy of image debian: start the server"},
 		"another server has a copy":          {changes: changes{alive, copied}},
 		"forced, down":                       {changes: changes{machine, sole}, force: true},
 		"forced, alive":                      {changes: changes{alive}, force: true, says: "is alive"},
