@@ -68,7 +68,7 @@ func TestAppUpdateLists(t *testing.T) {
 		{"--env-secret CERT=cert", "secrets", "key:/run/secrets/key key:KEY cert:CERT"},
 		{"--remove-secret key", "secrets", "key:KEY"},
 		{"--remove-env-secret KEY", "secrets", "key:/run/secrets/key"},
-		{"--on-label rack=1", "error", "no server"},
+		{"--on-label rack=1", "error", "no available server has the label rack=1"},
 		{"--remove-on-label key", "labels", ""},
 		{"--health-interval 9s", "health", "80 9s"},
 		{"--health tcp:81", "health", "81 3s"},

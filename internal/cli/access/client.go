@@ -63,7 +63,7 @@ func clientState(c *argonv1.ClientCertificate) output.Cell {
 	if c.GetRevoked() != nil {
 		return output.Plain("revoked")
 	}
-	return output.Cell{Text: "good", Color: output.Green}
+	return output.Cell{Text: "valid", Color: output.Green}
 }
 
 func clientRemoveCommand(sess *session.Session) *cobra.Command {

@@ -124,9 +124,9 @@ func tokenState(sess *session.Session, t *argonv1.Token, servers map[string]stri
 	case len(used) > 0:
 		return output.Cell{Text: fmt.Sprintf("%d of %d left, %s", int(t.GetServers())-len(used), t.GetServers(), by), Color: output.Green}
 	case t.GetServers() > 1:
-		return output.Cell{Text: fmt.Sprintf("fresh, for %d servers", t.GetServers()), Color: output.Green}
+		return output.Cell{Text: fmt.Sprintf("unused, for %d servers", t.GetServers()), Color: output.Green}
 	}
-	return output.Cell{Text: "fresh", Color: output.Green}
+	return output.Cell{Text: "unused", Color: output.Green}
 }
 
 func tokenRemoveCommand(sess *session.Session) *cobra.Command {

@@ -20,8 +20,8 @@ func TestTokenState(t *testing.T) {
 		token *argonv1.Token
 		want  string
 	}{
-		{&argonv1.Token{Expires: later}, "fresh"},
-		{&argonv1.Token{Expires: later, Servers: 2}, "fresh, for 2 servers"},
+		{&argonv1.Token{Expires: later}, "unused"},
+		{&argonv1.Token{Expires: later, Servers: 2}, "unused, for 2 servers"},
 		{&argonv1.Token{Expires: later, Servers: 2, Admitted: []string{"1"}}, "1 of 2 left, used by s1"},
 		{&argonv1.Token{Expires: before, Servers: 2, Admitted: []string{"1"}}, "expired"},
 		{&argonv1.Token{Expires: later, Servers: 2, Admitted: []string{"1", "3"}, UsedBy: "3"}, "used by s1, 3"},

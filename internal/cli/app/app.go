@@ -492,7 +492,7 @@ func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView
 		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServerName()) }},
 		{Name: "addresses", Value: func(v view) output.Cell { return output.Plain(strings.Join(workload.Addresses(v.GetMachine()), ",")) }},
 		{Name: "revision", Value: func(v view) output.Cell { return output.Number(v.GetMachine().GetInstanceOf().GetRevision()) }},
-		{Name: "for", Value: func(v view) output.Cell {
+		{Name: "since", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetMachine().GetStatus().GetSince()))
 		}},
 		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(instanceReason(v.GetMachine().GetStatus())) }},

@@ -28,13 +28,13 @@ type removeFlags struct {
 
 func (r *removeFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount the volume with this `NAME|PATH` and keep its data; repeatable")
-	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this cluster `PORT[/udp]`; repeatable")
-	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME`; repeatable")
-	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME`; repeatable")
-	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove the secret file with this `SECRET|PATH`; repeatable")
-	f.StringArrayVar(&r.envSecrets, "remove-env-secret", nil, "remove the secret environment variable with this `NAME`; repeatable")
-	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY`; repeatable")
+	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount the volume with this `NAME|PATH` and keep its data (repeatable)")
+	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this cluster `PORT[/udp]` (repeatable)")
+	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME` (repeatable)")
+	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME` (repeatable)")
+	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove the secret file with this `SECRET|PATH` (repeatable)")
+	f.StringArrayVar(&r.envSecrets, "remove-env-secret", nil, "remove the secret environment variable with this `NAME` (repeatable)")
+	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY` (repeatable)")
 }
 
 // apply removes the entries from s, whose networks must be given by name. An entry that s does not

@@ -31,7 +31,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE|DIR|-",
 		Short: "Create and update resources from YAML files",
-		Long: `Create the resources that YAML files describe, and update those that differ.
+		Long: `Creates the resources that YAML files describe, and updates those that differ.
 Applying the same files again changes nothing.
 
 A document is an API create request with a kind, which is one of
@@ -49,7 +49,7 @@ removed with their data. Deletion protection is respected.`,
 	}
 	in.addFlags(cmd)
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the changes without making them")
-	cmd.Flags().BoolVar(&force, "force", false, "let --prune remove running machines and apps")
+	cmd.Flags().BoolVar(&force, "force", false, "allow --prune to remove running machines and apps")
 	yes.Add(cmd)
 	wait.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -86,7 +86,7 @@ func NewDiffCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "diff -f FILE|DIR|-",
 		Short: "Compare YAML files with the cluster",
-		Long: `Print the changes that "argon apply" would make, one resource per line.
+		Long: `Prints the changes that "argon apply" would make, one resource per line.
 
 The exit status is 0 if there are no differences, 1 if there are differences,
 and 2 if the comparison failed.`,
@@ -121,9 +121,9 @@ type input struct {
 }
 
 func (in *input) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringArrayVarP(&in.paths, "file", "f", nil, "read documents from `FILE|DIR`, or - for standard input; repeatable")
+	cmd.Flags().StringArrayVarP(&in.paths, "file", "f", nil, "read documents from `FILE|DIR`, or - for standard input (repeatable)")
 	cmd.Flags().BoolVar(&in.prune, "prune", false, "include the removal of resources that match --selector and are not in the files")
-	cmd.Flags().StringToStringVarP(&in.selector, "selector", "l", nil, "prune only resources with the label `KEY=VALUE`; repeatable")
+	cmd.Flags().StringToStringVarP(&in.selector, "selector", "l", nil, "prune only resources with the label `KEY=VALUE` (repeatable)")
 	completion.Files(cmd, "file")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {

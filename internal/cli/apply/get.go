@@ -32,7 +32,7 @@ func NewGetCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get KIND [NAME]",
 		Short: "List resources, or export them as YAML",
-		Long: `List resources. With -o yaml, print documents that "argon apply" accepts
+		Long: `Lists resources. With -o yaml, it prints documents that "argon apply" accepts
 unchanged. KIND is "all" or one of
 ` + strings.Join(apply.Kinds, ", ") + `.
 
@@ -52,7 +52,7 @@ variables and command lines are.`,
 		}),
 	}
 	format := cliflag.AddFormat(cmd)
-	cmd.Flags().StringToStringVarP(&req.Selector, "selector", "l", nil, "list only resources with the label `KEY=VALUE`; repeatable")
+	cmd.Flags().StringToStringVarP(&req.Selector, "selector", "l", nil, "list only resources with the label `KEY=VALUE` (repeatable)")
 	cmd.Flags().BoolVarP(&follow, "watch", "w", false, "print the list again whenever it changes")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if args[0] != allKinds {

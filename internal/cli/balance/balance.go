@@ -49,7 +49,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show",
 		Short: "Show server utilization and proposed moves",
-		Long: `Show the utilization of each server and the proposed moves of machines and
+		Long: `Shows the utilization of each server and the proposed moves of machines and
 volume replicas. The gain of a move is how much fuller the source server is
 than the destination would be afterwards. A move that will not happen
 automatically is listed with the reason.
@@ -111,7 +111,7 @@ var balanceServerColumns = []output.Column[*argonv1.BalanceServer]{
 }
 
 var balanceMoveColumns = []output.Column[*argonv1.BalanceMove]{
-	{Name: "what", Value: func(m *argonv1.BalanceMove) output.Cell {
+	{Name: "resource", Value: func(m *argonv1.BalanceMove) output.Cell {
 		switch {
 		case m.GetVolumeName() != "":
 			return output.Plain("volume " + m.GetVolumeName())
@@ -125,12 +125,12 @@ var balanceMoveColumns = []output.Column[*argonv1.BalanceMove]{
 	{Name: "gain", Value: func(m *argonv1.BalanceMove) output.Cell {
 		return output.Plain(cmp.Or(m.GetViolatedRule(), fmt.Sprintf("%.0f %%", m.GetGain())))
 	}},
-	{Name: "copies", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(humanize.IBytes(m.GetBytes())) }},
-	{Name: "moves", Value: func(m *argonv1.BalanceMove) output.Cell {
+	{Name: "size", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(humanize.IBytes(m.GetBytes())) }},
+	{Name: "status", Value: func(m *argonv1.BalanceMove) output.Cell {
 		if m.GetInProgress() {
 			return output.Plain("in progress")
 		}
-		return output.Plain(cmp.Or(m.GetSkipReason(), "automatically"))
+		return output.Plain(cmp.Or(m.GetSkipReason(), "automatic"))
 	}},
 }
 
@@ -138,9 +138,9 @@ func runCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run",
 		Short: "Rebalance the cluster once",
-		Long: `Perform the moves that ` + "`argon balance show`" + ` proposes, a few at a time, until
-the servers are evenly loaded. Running machines are live-migrated. Pinned
-machines are not moved.`,
+		Long: `Performs the moves that ` + "`argon balance show`" + ` proposes, a few at a time,
+until the servers are evenly loaded. Running machines are live-migrated.
+Pinned machines are not moved.`,
 		Example: "  argon balance run --dry-run\n  argon balance run",
 		Args:    command.NoArgs,
 	}
@@ -161,7 +161,7 @@ machines are not moved.`,
 			fmt.Fprintln(sess.Out, "there is nothing to move")
 			return nil
 		}
-		fmt.Fprintf(sess.Out, "%s to move: run `argon balance show` to see the progress\n", english.Plural(len(res.GetMoves()), "thing", ""))
+		fmt.Fprintf(sess.Out, "%s planned: run `argon balance show` to see the progress\n", english.Plural(len(res.GetMoves()), "move", ""))
 		if res.GetBlockedReason() != "" {
 			fmt.Fprintf(sess.Out, "rebalancing is blocked: %s\n", res.GetBlockedReason())
 		}

@@ -24,7 +24,7 @@ func TestPrintBalance(t *testing.T) {
 		},
 	})
 	for _, want := range []string{
-		`s1 +50 % +25 % +10 %`, `score 30.0, 12.5 after`, `image tiny .* in progress`, `volume data +s1 +s2 +20 % +1.0 GiB +automatically`,
+		`s1 +50 % +25 % +10 %`, `score 30.0, 12.5 after`, `image tiny .* in progress`, `volume data +s1 +s2 +20 % +1.0 GiB +automatic\n`,
 		`machine db .* it is pinned`, `about 1m.* left`, `rebalancing is blocked: server s3 is lost`,
 	} {
 		if err != nil || !regexp.MustCompile(want).MatchString(out.String()) {

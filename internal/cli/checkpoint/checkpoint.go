@@ -65,7 +65,7 @@ func checkpointColumns(sess *session.Session) []output.Column[*argonv1.Checkpoin
 		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetName()) }},
 		{Name: "machine", Value: func(v view) output.Cell { return output.Plain(v.GetMachineName()) }},
 		{Name: "state", Value: checkpointState},
-		{Name: "for", Value: func(v view) output.Cell { return output.Plain(record.FormatEnum(v.GetCheckpoint().GetPurpose())) }},
+		{Name: "purpose", Value: func(v view) output.Cell { return output.Plain(record.FormatEnum(v.GetCheckpoint().GetPurpose())) }},
 		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetCheckpoint().GetStoredBytes())) }},
 		{Name: "pause", Value: func(v view) output.Cell { return output.Plain(formatPause(v.GetCheckpoint())) }},
 		{Name: "age", Value: func(v view) output.Cell {

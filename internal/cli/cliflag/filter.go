@@ -21,7 +21,7 @@ func AddPrefixFilter(cmd *cobra.Command, to *string) {
 
 // AddLabelFilter adds the --label flag, which filters a list by label.
 func AddLabelFilter(cmd *cobra.Command, to *map[string]string) {
-	cmd.Flags().StringToStringVar(to, "label", nil, "filter by label `KEY=VALUE`; repeatable")
+	cmd.Flags().StringToStringVar(to, "label", nil, "filter by label `KEY=VALUE` (repeatable)")
 }
 
 // AddServerFilter adds the --on flag, which filters a list by server.
@@ -33,7 +33,7 @@ func AddServerFilter(sess *session.Session, cmd *cobra.Command, to *string, what
 // AddEnum adds a flag that filters a list by the values of an enum.
 func AddEnum[E protoreflect.Enum](cmd *cobra.Command, to *[]E, flag, what string) {
 	w := Enum[E]{to}
-	cmd.Flags().Var(w, flag, "list only entries that are "+what+": "+strings.Join(w.Known(), ", ")+"; repeatable")
+	cmd.Flags().Var(w, flag, "list only entries that are "+what+": "+strings.Join(w.Known(), ", ")+" (repeatable)")
 	completion.Words(cmd, flag, w.Known()...)
 }
 

@@ -12,7 +12,7 @@ import (
 type Labels []string
 
 func (l *Labels) Add(cmd *cobra.Command) {
-	cmd.Flags().StringArrayVar((*[]string)(l), "label", nil, "set label `KEY=VALUE`, or remove it with KEY=; repeatable")
+	cmd.Flags().StringArrayVar((*[]string)(l), "label", nil, "set label `KEY=VALUE`, or remove it with KEY= (repeatable)")
 }
 
 func (l Labels) Read(cmd *cobra.Command) (set map[string]string, remove []string, err error) {
@@ -35,5 +35,5 @@ func (l Labels) Read(cmd *cobra.Command) (set map[string]string, remove []string
 
 // AddLabels adds the --label flag to a command that creates a record.
 func AddLabels(cmd *cobra.Command, to *map[string]string) {
-	cmd.Flags().StringToStringVar(to, "label", nil, "set label `KEY=VALUE`; repeatable")
+	cmd.Flags().StringToStringVar(to, "label", nil, "set label `KEY=VALUE` (repeatable)")
 }

@@ -39,7 +39,7 @@ func AddStorage(cmd *cobra.Command, to **argonv1.Storage) {
 		storage().Class = class
 		return nil
 	})
-	cmd.Flags().Func("only-on", "store the data only on servers with label `KEY=VALUE`; repeatable", func(label string) error {
+	cmd.Flags().Func("only-on", "store the data only on servers with label `KEY=VALUE` (repeatable)", func(label string) error {
 		key, value, _ := strings.Cut(label, "=")
 		if key != "" && value != "" {
 			storage().ServerLabels[key] = value

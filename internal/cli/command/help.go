@@ -154,7 +154,7 @@ func SetUpHelp(root *cobra.Command) {
 		if cmd.Name() != "help" {
 			continue
 		}
-		cmd.Use, cmd.Short, cmd.Long = "help [COMMAND]", "Help about any command", "Prints the same as COMMAND --help."
+		cmd.Use, cmd.Short, cmd.Long = "help [COMMAND]", "Show help for a command", "Prints the same as COMMAND --help."
 		cmd.Example = "  argon help machine create"
 		cmd.Run = nil
 		cmd.RunE = func(_ *cobra.Command, args []string) error {

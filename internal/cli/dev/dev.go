@@ -78,8 +78,8 @@ func upCommand(sess *session.Session, dir *string) *cobra.Command {
 	}
 	cmd.Flags().IntVar(&o.Servers, "servers", 3, "number of servers")
 	cmd.Flags().BoolVar(&o.Witness, "witness", false, "make the last server a witness, which only votes")
-	cmd.Flags().BoolVar(&o.Netns, "netns", false, "run each server in its own network namespace (needs root)")
-	cmd.Flags().BoolVar(&o.IPv6, "ipv6", false, "give servers only IPv6 addresses (needs --netns)")
+	cmd.Flags().BoolVar(&o.Netns, "netns", false, "run each server in its own network namespace (requires root)")
+	cmd.Flags().BoolVar(&o.IPv6, "ipv6", false, "give servers only IPv6 addresses (requires --netns)")
 	cmd.Flags().BoolVar(&o.Zones, "zones", false, "put each server in its own zone")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var err error
@@ -159,7 +159,7 @@ func devLinks(s *devcluster.Server) output.Cell {
 	case len(s.CutFrom) > 0:
 		return output.Cell{Text: "blocked to " + strings.Join(s.CutFrom, ","), Color: output.Yellow}
 	}
-	return output.Plain("whole")
+	return output.Plain("connected")
 }
 
 func devCondition(s *devcluster.Server) output.Cell {
@@ -319,7 +319,7 @@ func linkCommand(find findCluster, use, short, example string,
 	return &cobra.Command{
 		Use:     use + " NAME [NAME]",
 		Short:   short,
-		Long:    short + ".\nNeeds a cluster that was started with --netns.",
+		Long:    short + ".\nRequires a cluster that was started with --netns.",
 		Example: example,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 && args[0] == args[1] {

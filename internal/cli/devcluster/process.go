@@ -24,7 +24,7 @@ type Part string
 
 // The parts of a server.
 const (
-	Supervisor Part = "guard"
+	Supervisor Part = "supervisor"
 	Daemon     Part = "daemon"
 	Guests     Part = "guests"
 	// Probe is the short-lived guest that a daemon runs to detect the available acceleration.

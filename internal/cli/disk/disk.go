@@ -108,7 +108,7 @@ func addCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add SERVER PATH",
 		Short: "Add a disk to a server",
-		Long: `Add a disk to a server. PATH is a whole device, or an empty directory on a
+		Long: `Adds a disk to a server. PATH is a whole device, or an empty directory on a
 separate file system. A device is formatted, and the server mounts it from then
 on. A device that has a file system or partitions is rejected.
 
@@ -172,9 +172,9 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	return changeCommand(sess, &cobra.Command{
 		Use:   "rm SERVER DISK",
 		Short: "Drain and remove a disk",
-		Long: `Move a disk's replicas to other disks while they remain in use. Once the disk is
-no longer listed, it can be physically removed. The disk "main" stays listed but
-receives no new replicas.`,
+		Long: `Moves a disk's replicas to other disks while they remain in use. Once the disk
+is no longer listed, it can be physically removed. The disk "main" stays listed
+but receives no new replicas.`,
 		Example: "  argon disk rm s1 d2",
 	}, removeDisk)
 }
@@ -220,19 +220,19 @@ var Columns = []output.Column[*argonv1.DiskView]{
 		return output.Plain("")
 	}},
 	{Name: "replicas", Value: func(v *argonv1.DiskView) output.Cell { return output.Number(v.GetReplicas()) }},
-	{Name: "only here", Value: func(v *argonv1.DiskView) output.Cell { return output.Number(len(v.GetVolumesLostOnFailure())) }},
+	{Name: "at risk", Value: func(v *argonv1.DiskView) output.Cell { return output.Number(len(v.GetVolumesLostOnFailure())) }},
 }
 
 func diskState(v *argonv1.DiskView) output.Cell {
 	switch d := v.GetDisk(); {
 	case !record.DiskHealthy(d):
-		return output.Cell{Text: "bad", Color: output.Red}
+		return output.Cell{Text: "failed", Color: output.Red}
 	case d.GetLeaving() && v.GetReplicas() > 0:
-		return output.Cell{Text: "emptying", Color: output.Yellow}
+		return output.Cell{Text: "draining", Color: output.Yellow}
 	case d.GetLeaving():
 		return output.Plain("unused")
 	}
-	return output.Cell{Text: "good", Color: output.Green}
+	return output.Cell{Text: "healthy", Color: output.Green}
 }
 
 var diskDetails = []output.Column[*argonv1.DiskView]{
@@ -241,10 +241,10 @@ var diskDetails = []output.Column[*argonv1.DiskView]{
 	}},
 	{Name: "path", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetPath()) }},
 	{Name: "hardware", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetHardware()) }},
-	{Name: "busy", Value: func(v *argonv1.DiskView) output.Cell {
+	{Name: "utilization", Value: func(v *argonv1.DiskView) output.Cell {
 		return output.Plain(fmt.Sprintf("%d%%", v.GetUsage().GetBusyPercent()))
 	}},
-	{Name: "lost with it", Value: func(v *argonv1.DiskView) output.Cell {
+	{Name: "lost on failure", Value: func(v *argonv1.DiskView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetVolumesLostOnFailure(), ", "), Color: output.Red}
 	}},
 	{Name: "left with one replica", Value: func(v *argonv1.DiskView) output.Cell {

@@ -108,7 +108,7 @@ single entries, use the --add-* and --remove-* flags.`,
 			return err
 		}
 		if len(req.GetUpdateMask().GetPaths()) == 0 && !edits.given() {
-			return command.Usagef(cmd, "nothing to change: give at least one flag")
+			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}
 		return nil
 	}
@@ -214,7 +214,7 @@ var ruleColumns = []output.Column[*argonv1.FirewallRuleView]{
 		return output.Plain(cmp.Or(strings.Join(v.GetTo(), ","), "any"))
 	}},
 	{Name: "ports", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(formatPorts(v.GetRule().GetSpec())) }},
-	{Name: "idle", Value: func(v *argonv1.FirewallRuleView) output.Cell {
+	{Name: "inactive", Value: func(v *argonv1.FirewallRuleView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetInactiveReasons(), "; "), Color: output.Yellow}
 	}},
 }

@@ -50,7 +50,7 @@ become the defaults for machines that are created from the image.`,
 		ValidArgsFunction: completion.ThenFiles(sess, nil),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: autodetect)")
+	cmd.Flags().StringVar(&header.Format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: autodetected)")
 	completion.Words(cmd, "format", transfer.ImageFormats...)
 	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "expected SHA-256 checksum of the file; the import fails on a mismatch")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
@@ -202,7 +202,7 @@ func imageColumns(sess *session.Session) []output.Column[*argonv1.Image] {
 		{Name: "name", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetName()) }},
 		{Name: "size", Value: func(i image) output.Cell { return output.Plain(output.Bytes(i.GetSizeBytes())) }},
 		{Name: "format", Value: func(i image) output.Cell { return output.Plain(i.GetSourceFormat()) }},
-		{Name: "copies", Value: func(i image) output.Cell {
+		{Name: "replicas", Value: func(i image) output.Cell {
 			ready := 0
 			for _, c := range i.GetCopies() {
 				if c.GetReady() {

@@ -19,15 +19,15 @@ func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change an image's replica count",
-		Long: `Changes how many servers keep an image; the default is 2. Copies are added and
-removed in the background. A server whose volumes read from the image keeps its
-copy in any case.`,
+		Long: `Changes the number of replicas of an image; the default is 2. Replicas are added
+and removed in the background. A server whose volumes read from the image always
+keeps its replica.`,
 		Example:           "  argon image set debian --replicas 3",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.ImageNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "number of servers that keep the image: 1, 2 or 3")
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the image: 1, 2 or 3")
 	cmd.MarkFlagsOneRequired("replicas")
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&req.Replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -27,7 +27,7 @@ type cloudInitFlags struct {
 func (b *cloudInitFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&b.user, "user", "", "user to create at first boot (default: the image's default user)")
-	f.StringArrayVar(&b.keys, "ssh-key", nil, "SSH public key for the cloud-init user, or a file of keys; repeated")
+	f.StringArrayVar(&b.keys, "ssh-key", nil, "SSH public key for the cloud-init user, or a file of keys (repeatable)")
 	f.StringVar(&b.hash, "password-hash", "", "password `HASH` for the cloud-init user, as printed by openssl passwd -6")
 	f.StringVar(&b.userData, "user-data", "", "`FILE` with user data for cloud-init")
 	f.StringVar(&b.network, "network-config", "", "`FILE` with a network configuration for cloud-init")

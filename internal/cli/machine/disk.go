@@ -20,8 +20,8 @@ import (
 // This file implements the commands for a machine's disks and removable drives.
 
 func cdCommand(sess *session.Session) *cobra.Command {
-	return driveCommand(sess, "CD", `The image must be an ISO file: "argon image import tools tools.iso". If the guest
-is using the current CD, it is asked to release it.`, func(req *argonv1.SetMachineRequest, image string) {
+	return driveCommand(sess, "CD", `The image must be an ISO file: "argon image import tools tools.iso". If the
+guest is using the current CD, it is asked to release it.`, func(req *argonv1.SetMachineRequest, image string) {
 		req.InsertCd, req.EjectCd = image, image == ""
 	})
 }

@@ -120,7 +120,7 @@ func profileListCommand(sess *session.Session) *cobra.Command {
 
 var profileColumns = []output.Column[hardware.Profile]{
 	{Name: "name", Value: func(p hardware.Profile) output.Cell { return output.Plain(p.Name) }},
-	{Name: "for", Value: func(p hardware.Profile) output.Cell { return output.Plain(p.For) }},
+	{Name: "description", Value: func(p hardware.Profile) output.Cell { return output.Plain(p.For) }},
 }
 
 func profileShowCommand(sess *session.Session) *cobra.Command {
@@ -140,7 +140,7 @@ func profileShowCommand(sess *session.Session) *cobra.Command {
 }
 
 var lineColumns = []output.Column[hardware.Setting]{
-	{Name: "what", Value: func(l hardware.Setting) output.Cell { return output.Plain(strings.ReplaceAll(l.Field(), "_", " ")) }},
-	{Name: "is", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Word()) }},
-	{Name: "why", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Why) }},
+	{Name: "setting", Value: func(l hardware.Setting) output.Cell { return output.Plain(strings.ReplaceAll(l.Field(), "_", " ")) }},
+	{Name: "value", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Word()) }},
+	{Name: "reason", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Why) }},
 }

@@ -101,7 +101,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.MachineView] {
 		{Name: "addresses", Value: func(v view) output.Cell {
 			return output.Plain(strings.Join(workload.Addresses(v.GetMachine()), ","))
 		}},
-		{Name: "for", Value: func(v view) output.Cell {
+		{Name: "since", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetMachine().GetStatus().GetSince()))
 		}},
 		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(v.GetMachine().GetStatus().GetReason()) }},
@@ -125,7 +125,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "desired", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetMachine().GetRun().GetDesired()))
 	}},
-	{Name: "busy", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "cpu usage", Value: func(v *argonv1.MachineView) output.Cell {
 		if v.CpuPercent == nil {
 			return output.Plain("")
 		}
@@ -134,7 +134,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "at next start", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetPendingRestart(), "; "), Color: output.Yellow}
 	}},
-	{Name: "changing", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "pending hotplug", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetPendingHotplug(), "; "), Color: output.Yellow}
 	}},
 	{Name: "hotplug error", Value: func(v *argonv1.MachineView) output.Cell {
@@ -252,14 +252,14 @@ func stopCommand(sess *session.Session) *cobra.Command {
 		Use:   "stop NAME",
 		Short: "Stop a machine and wait until it has stopped",
 		Long: `Presses the machine's power button and waits until it has shut down. The machine
-is killed after its stop timeout, or immediately with --force.`,
+is powered off after its stop timeout, or immediately with --force.`,
 		Example:           "  argon machine stop web\n  argon machine stop web --force",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "kill the machine immediately, like a power cut")
+	cmd.Flags().BoolVar(&force, "force", false, "power the machine off immediately instead of shutting it down")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if _, err := client.Call(ctx, c.Machines.StopMachine, &argonv1.StopMachineRequest{Name: args[0], Force: force}); err != nil {
 			return err
@@ -279,15 +279,15 @@ func removeCommand(sess *session.Session) *cobra.Command {
 an import or a clone. Volumes that were created separately and attached with
 --volume or later are kept and listed.
 
-If snapshots or checkpoints would be lost, it lists them and asks for
-confirmation. Without a terminal it needs --yes.`,
+If snapshots or checkpoints would be lost, the command lists them and asks for
+confirmation. Without a terminal it requires --yes.`,
 		Example: `  argon machine rm web
   argon machine rm web --force          # even if it is running
   argon machine rm web --keep-volumes   # keep its disks`,
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.MachineNames),
 	}
-	cmd.Flags().BoolVar(&req.Force, "force", false, "remove the machine even if it is running, killing it immediately")
+	cmd.Flags().BoolVar(&req.Force, "force", false, "remove the machine even if it is running, powering it off immediately")
 	cmd.Flags().BoolVar(&req.KeepVolumes, "keep-volumes", false, "keep the machine's disks")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -23,8 +23,8 @@ func networkCommand(sess *session.Session) *cobra.Command {
   argon machine network ls web`,
 		networkListCommand(sess),
 		machineNetworkChange(sess, "add", "Connect a machine to a network",
-			`Adds an interface in a network to a machine. A running machine gets a new
-NIC. The guest must request an address on it, which most do automatically.`,
+			`Connects a machine to a network. A running machine gets a new NIC.
+The guest must request an address on it, which most do automatically.`,
 			"  argon machine network add web office\n  argon machine network add web shop,ip=10.128.0.50",
 			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
 				req.JoinNetworks = append(req.JoinNetworks, n)

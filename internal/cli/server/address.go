@@ -82,7 +82,7 @@ Apps can select servers by label ("argon app run --on-label").`,
 // AddRoles adds the --roles flag.
 func AddRoles(cmd *cobra.Command, roles *[]argonv1.Role) {
 	cliflag.AddEnum(cmd, roles, "roles", "server roles")
-	cmd.Flags().Lookup("roles").Usage = "server roles: compute, store, vote; a joining server gets the roles of its token by default"
+	cmd.Flags().Lookup("roles").Usage = "comma-separated `ROLES` of the server: compute, store, vote; a joining server gets the roles of its token by default"
 }
 
 func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.SetServerRolesRequest) error {

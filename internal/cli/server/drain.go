@@ -20,7 +20,7 @@ import (
 )
 
 // drainWord is the phrase that the user types to confirm a drain.
-const drainWord = "move them"
+const drainWord = "drain"
 
 func drainCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.DrainServerRequest{}
@@ -32,7 +32,7 @@ func drainCommand(sess *session.Session) *cobra.Command {
 		Long: `Drains a server: nothing new is placed on it, and its machines are live-migrated
 a few at a time. A machine that cannot be live-migrated is shut down and started
 on another server. A machine that fits on no other server keeps running. With
---evacuate, replicas and image copies move too. Each is removed once enough
+--evacuate, volume and image replicas move too. Each is removed once enough
 others are in sync, and the last one is never removed. The server stays drained
 until it is activated.
 
@@ -46,7 +46,7 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "also move replicas and image copies")
+	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "also move volume and image replicas")
 	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "number of machines, and of replicas, to move concurrently")
 	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false, "drain even if powering off the server will lose quorum or make data unavailable")
 	wait.AddBounded(cmd, time.Hour)
@@ -113,7 +113,7 @@ func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v
 func activateCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "activate NAME",
-		Short:             "Let a drained server take machines and replicas again",
+		Short:             "Return a drained server to service",
 		Example:           "  argon server activate s2",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),

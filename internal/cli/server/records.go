@@ -136,7 +136,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 			case v.GetServer().GetDrain() != nil:
 				return output.Cell{Text: "drained", Color: output.Yellow}
 			case badDisk(v.GetServer()) != "":
-				return output.Cell{Text: "bad disk", Color: output.Red}
+				return output.Cell{Text: "failed disk", Color: output.Red}
 			}
 			return output.Cell{Text: "alive", Color: output.Green}
 		}},
@@ -163,7 +163,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 
 // Details are the additional fields shown for a single server.
 var Details = []output.Column[*argonv1.ServerView]{
-	{Name: "bad disk", Value: func(v *argonv1.ServerView) output.Cell {
+	{Name: "failed disk", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Cell{Text: badDisk(v.GetServer()), Color: output.Red}
 	}},
 	{Name: "volumes", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(volumesOn(v.GetUsage())) }},
@@ -173,7 +173,7 @@ var Details = []output.Column[*argonv1.ServerView]{
 		}
 		return output.Plain(output.Bytes(v.GetUsage().GetImagesBytes()))
 	}},
-	{Name: "promised", Value: func(v *argonv1.ServerView) output.Cell {
+	{Name: "provisioned", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Plain(output.Bytes(v.GetAllocated().GetDiskBytes()) + " if all volumes and images were full")
 	}},
 	{Name: "acceleration", Value: func(v *argonv1.ServerView) output.Cell {

@@ -42,7 +42,7 @@ func (f *serverFlags) add(cmd *cobra.Command) {
 	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port for volume data"+portDefault(daemon.DefaultDataPort))
 	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port for etcd peer traffic between voters"+portDefault(daemon.DefaultPeerPort))
 	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port for etcd clients of the catalog"+portDefault(daemon.DefaultEtcdPort))
-	flags.StringVar(&f.qemu, "qemu", "", "QEMU `PROGRAM` that runs machines (default qemu-system-x86_64)")
+	flags.StringVar(&f.qemu, "qemu", "", "QEMU `EXECUTABLE` that runs machines (default qemu-system-x86_64)")
 	flags.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	flags.StringVar(&f.watchdog, "watchdog", "", "hardware watchdog `DEVICE`, such as /dev/watchdog")
 	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute, "how long a stop waits for machines to migrate or shut down; 0 does not wait")
@@ -110,7 +110,7 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	signal.Notify(restart, syscall.SIGHUP)
 	defer signal.Stop(restart)
 	err = supervisor.Run(cmd.Context(), supervisor.Options{
-		Daemon: f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal, Output: output, Log: log.With("part", "guard"),
+		Daemon: f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal, Output: output, Log: log.With("part", "supervisor"),
 	})
 	if exit := (*supervisor.ExitError)(nil); errors.As(err, &exit) {
 		return &command.ExitError{Code: exit.Code} // the daemon has already printed the reason

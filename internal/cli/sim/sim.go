@@ -34,7 +34,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sim [BACKUP]",
 		Short: "Simulate the loss or addition of servers",
-		Long: `Simulate how the cluster would react if servers were lost or added: which
+		Long: `Simulates how the cluster would react if servers were lost or added: which
 machines would run, which would be pending and why, and how much data would be
 copied. The cluster is not changed.
 
@@ -135,9 +135,9 @@ func printTable(sess *session.Session, r *simResult) error {
 		part("memory allocated", r.Now.MemoryPercent, r.Then.MemoryPercent),
 		part("disk used", r.Now.DiskPercent, r.Then.DiskPercent),
 	}, []output.Column[comparisonRow]{
-		{Name: "what", Value: func(l comparisonRow) output.Cell { return output.Plain(l.what) }},
-		{Name: "now", Value: func(l comparisonRow) output.Cell { return output.Plain(l.now) }},
-		{Name: "then", Value: func(l comparisonRow) output.Cell { return output.Plain(l.then) }},
+		{Name: "metric", Value: func(l comparisonRow) output.Cell { return output.Plain(l.what) }},
+		{Name: "before", Value: func(l comparisonRow) output.Cell { return output.Plain(l.now) }},
+		{Name: "after", Value: func(l comparisonRow) output.Cell { return output.Plain(l.then) }},
 	})
 	if err != nil {
 		return err
@@ -154,7 +154,7 @@ func printTable(sess *session.Session, r *simResult) error {
 	fmt.Fprintln(sess.Out)
 	err = output.WriteTable(output.NewSheet(sess.Out), issues[:min(maxIssues, len(issues))], []output.Column[simIssue]{
 		{Name: "unhealthy", Value: func(i simIssue) output.Cell { return output.Plain(i.Name) }},
-		{Name: "because", Value: func(i simIssue) output.Cell { return output.Plain(i.Why) }},
+		{Name: "reason", Value: func(i simIssue) output.Cell { return output.Plain(i.Why) }},
 	})
 	if more := len(issues) - maxIssues; err == nil && more > 0 {
 		fmt.Fprintf(sess.Out, "and %d more: see them with -o json\n", more)

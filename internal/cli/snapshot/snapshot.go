@@ -136,7 +136,7 @@ func NewMachineCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "snapshot NAME SNAPSHOT",
 		Short: "Take a snapshot of all volumes of a machine",
-		Long: `Takes a snapshot of all volumes of a machine at the same instant, also while it
+		Long: `Takes a snapshot of all volumes of a machine at the same instant, even while it
 runs. If the guest agent keeps the file systems frozen until then, the snapshot
 is recorded as quiesced; otherwise it is crash-consistent. List, remove and roll
 back to it with argon snapshot ls|rm|rollback --machine NAME.`,
@@ -236,7 +236,7 @@ var snapshotDetails = []output.Column[*argonv1.SnapshotView]{
 	{Name: "taken", Value: func(v *argonv1.SnapshotView) output.Cell {
 		return output.Plain(output.Time(v.GetSnapshot().GetCreated()))
 	}},
-	{Name: "group of", Value: func(v *argonv1.SnapshotView) output.Cell {
+	{Name: "group", Value: func(v *argonv1.SnapshotView) output.Cell {
 		if v.GetSnapshot().GetGroup() == "" {
 			return output.Plain("")
 		}
@@ -263,7 +263,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 has clones cannot be removed, unless --flatten is given to flatten the clones
 first. Flattening continues in the background if this command is interrupted.
 
-Removing a snapshot of a checkpoint destroys the checkpoint, and needs
+Removing a snapshot of a checkpoint destroys the checkpoint, and requires
 confirmation or --yes.`,
 		Example: `  argon snapshot rm db monday tuesday
   argon snapshot rm db/monday --flatten

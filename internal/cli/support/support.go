@@ -28,7 +28,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "support",
 		Short: "Collect a support bundle",
-		Long: `Collect diagnostic data in one file: the log, version, metrics, and daemon
+		Long: `Collects diagnostic data in one file: the log, version, metrics, and daemon
 activity and memory profiles of each reachable server, and the cluster's records
 and recent events. The bundle's README lists anything that is missing, and why.
 

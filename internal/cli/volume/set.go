@@ -23,22 +23,24 @@ func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change a volume's replica count or placement",
-		Long: `Changes the number of replicas, also while the volume is in use. Replicas are
-added and removed in the background; one is removed only while enough others
-are in sync.
+		Long: `Changes the number of replicas, even while the volume is in use. Replicas are
+added and removed in the background. A replica is removed only while enough
+others are in sync.
 
---class and --only-on say on which class of disks, and on which servers, the
-replicas may be placed. Replicas elsewhere move: the new one is created before
-the old one is removed. An empty value removes the constraint. Clones and
-checkpoints inherit the labels, and keep them when the volume loses them.
---only-on adds a label to those that are required; --remove-only-on removes one.`,
+--class and --only-on restrict replicas to a disk class and to servers with
+given labels. A replica that violates a constraint is moved: the new replica is
+created before the old one is removed. An empty value removes the constraint.
+
+--only-on adds a required label, and --remove-only-on removes one. Clones and
+checkpoints inherit the required labels, and keep them if they are later removed
+from the volume.`,
 		Example:           "  argon volume set db --replicas 3\n  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cliflag.AddStorage(cmd, &requested)
-	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY`; repeatable")
+	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY` (repeatable)")
 	cliflag.AddProtectionChange(cmd)
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")
 	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", cliflag.ProtectionFlag)

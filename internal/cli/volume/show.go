@@ -101,7 +101,7 @@ func replicaColumns(sess *session.Session, v *argonv1.VolumeView, byID map[strin
 			}
 			return c
 		}},
-		{Name: "for", Value: func(r replica) output.Cell { return output.Plain(output.Age(sess.Now(), r.GetSince())) }},
+		{Name: "since", Value: func(r replica) output.Cell { return output.Plain(output.Age(sess.Now(), r.GetSince())) }},
 		{Name: "used", Value: func(r replica) output.Cell { return bytes(usage(r), usage(r).GetUsedBytes()) }},
 		{Name: "snapshots", Value: func(r replica) output.Cell { return bytes(usage(r), usage(r).GetSnapshotBytes()) }},
 		{Name: "reason", Value: func(r replica) output.Cell { return output.Plain(r.GetReason()) }},
@@ -168,7 +168,7 @@ func scrubState(sess *session.Session, s *argonv1.Scrub) output.Cell {
 	case s.GetRepaired() > 0:
 		return output.Cell{Text: fmt.Sprintf("%s ago: %s repaired", output.Age(sess.Now(), s.GetFinishedAt()), english.Plural(int(s.GetRepaired()), "region", "")), Color: output.Yellow}
 	}
-	return output.Cell{Text: output.Age(sess.Now(), s.GetFinishedAt()) + " ago: all equal", Color: output.Green}
+	return output.Cell{Text: output.Age(sess.Now(), s.GetFinishedAt()) + " ago: no differences", Color: output.Green}
 }
 
 func regionsDiffer(n uint64) string {

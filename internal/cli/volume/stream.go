@@ -252,7 +252,7 @@ verified first, so a damaged file changes nothing.`,
 		ValidArgsFunction: completion.ThenFiles(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", "input format: stream, raw, qcow2 or another image format (default: detected from the contents)")
+	cmd.Flags().StringVar(&header.Format, "format", "", "input format: stream, raw, qcow2 or another image format (default: autodetected)")
 	cmd.Flags().Uint32Var(&header.Replicas, "replicas", 2, "number of replicas of a new volume: 1, 2 or 3")
 	completion.Words(cmd, "format", append([]string{"stream"}, transfer.ImageFormats...)...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return cliflag.CheckReplicas(cmd, header.GetReplicas()) }

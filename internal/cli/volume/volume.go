@@ -114,7 +114,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.ListVolumesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only volumes that are attached to or have a replica on this `SERVER`")
-	cliflag.AddEnum(cmd, &req.Healths, "health", "in this `HEALTH`")
+	cliflag.AddEnum(cmd, &req.Healths, "health", "in this `HEALTH` state")
 	cmd.Flags().StringVar(&req.Machine, "machine", "", "list only the disks of this machine")
 	completion.Flag(sess, cmd, "machine", completion.MachineNames)
 	cmd.Flags().BoolVar(&req.All, "all", false, "include the volumes that store checkpoint memory")
@@ -146,7 +146,7 @@ func Columns(sess *session.Session) []output.Column[*argonv1.VolumeView] {
 			case at.GetConnected():
 				return output.Plain("connected")
 			}
-			return output.Plain("upkeep")
+			return output.Plain("maintenance")
 		}},
 		{Name: "age", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetVolume().GetMeta().GetCreated()))
@@ -177,7 +177,8 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Use:   "rm NAME...",
 		Short: "Remove volumes with all their data",
 		Long: `Removes volumes with all their data. If snapshots or checkpoints would be lost,
-it lists them and asks for confirmation. Without a terminal it needs --yes.`,
+the command lists them and asks for confirmation. Without a terminal it requires
+--yes.`,
 		Example:           "  argon volume rm db\n  argon volume rm db --yes    # with its snapshots, without asking",
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.VolumeNames),
