@@ -24,7 +24,7 @@ func TestDocumentedCommands(t *testing.T) {
 		script += strings.ReplaceAll(block[1], "/run/argon/cluster.sock", s.path)
 	}
 	// The lock becomes free shortly after the shell releases it.
-	script += "echo again: $(ask -N -X POST 'http://argon/lock/report?wait=10s' | head -1 || true)\n"
+	script += "echo again: $(api -N -X POST 'http://argon/lock/report?wait=10s' | head -1 || true)\n"
 	cmd := exec.CommandContext(t.Context(), "bash", "-c", script)
 	cmd.Dir = t.TempDir()
 	out, err := cmd.CombinedOutput()

@@ -66,12 +66,12 @@ func TestLocalVolumesPinMachine(t *testing.T) {
 	refused(t, CanReceive(f.Relink(), m, "a"), "scratch is local to server b")
 	_, err := PlaceElsewhere(f.ledger(), m)
 	refused(t, err, "scratch is local to server b")
-	if strings.Contains(err.Error(), "takes no machine") {
+	if strings.Contains(err.Error(), "not accepting machines") {
 		t.Errorf("error wrongly reports server b as unavailable: %v", err)
 	}
 	f.Leases.Delete("b")
 	_, err = Place(f.ledger(), m)
-	refused(t, err, "scratch is local to server b, which takes no machine now")
+	refused(t, err, "scratch is local to server b, which is not accepting machines")
 	_, err = Place(f.ledger(), f.machine("torn", "", "other", "scratch"))
 	refused(t, err, "different servers")
 }
@@ -82,7 +82,7 @@ func TestPlaceRequiresNetworkSupport(t *testing.T) {
 	m := f.machine("m", "", "")
 	m.Spec.VolumeIds, m.Spec.Networks = nil, []*argonv1.NetworkInterface{{NetworkId: "shop"}}
 	_, err := Place(f.ledger(), m)
-	refused(t, err, "can have networks")
+	refused(t, err, "supports networks")
 	record.SetCapability(f.Servers.Get("b"), record.CapNetworks, true)
 	if on, err := Place(f.ledger(), m); on != "b" || err != nil {
 		t.Errorf("Place = %q, %v", on, err)
@@ -142,7 +142,7 @@ func TestPlaceToResume(t *testing.T) {
 	place("b")
 	f.Leases.Delete("b")
 	_, err := Place(f.ledger(), m)
-	refused(t, err, "no server that is alive has KVM; create the machine with acceleration auto or tcg")
+	refused(t, err, "no available server has KVM; create the machine with acceleration auto or tcg")
 }
 
 // Three servers each offer 18 GiB and have 6 GiB in use. Once another machine is added, the cluster
@@ -200,7 +200,7 @@ func TestPlaceRequiresCPULevel(t *testing.T) {
 			runs.Status.Acceleration, runs.Assignment.ActiveHardware = kvm, &argonv1.Hardware{CpuLevel: v3}
 			refused(t, CanReceive(f.Relink(), runs, "old"), "level v3")
 			_, err := PlaceElsewhere(f.ledger(), runs)
-			refused(t, err, "processors that it was started on")
+			refused(t, err, "CPU compatible with the one the machine was started on")
 			runs.Assignment.ActiveHardware.CpuLevel = v2
 			if on, err := PlaceElsewhere(f.ledger(), runs); on != "old" || err != nil {
 				t.Errorf("PlaceElsewhere for a machine booted before the setting = %q, %v", on, err)
