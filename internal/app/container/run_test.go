@@ -230,7 +230,7 @@ func TestCannotRun(t *testing.T) {
 		"no such file or directory":            {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/nowhere", Target: "/x"}}},
 		"no command specified":                 {},
 		"two mounts at /x":                     {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/tmp", Target: "/x"}, {Source: "/tmp", Target: "/x/"}}},
-		`unknown signal "SIGSPARKLE"`:      {Args: []string{"true"}, StopSignal: "SIGSPARKLE"},
+		`unknown signal "SIGSPARKLE"`:          {Args: []string{"true"}, StopSignal: "SIGSPARKLE"},
 	} {
 		s.ID, s.Root = "a", h.root
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)

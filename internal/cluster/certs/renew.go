@@ -34,7 +34,7 @@ type Renewer struct {
 	// ClientTLS returns the configuration for a connection to the given server.
 	ClientTLS func(serverID string, protocols ...string) *tls.Config
 	// UpdateRecord writes the new certificate's expiry and issuer to this server's record.
-	UpdateRecord func(context.Context, *etcd.Session, *catalog.State) error
+	UpdateRecord func(context.Context, *etcd.Session) error
 	// Catalog is this server's member of the catalog etcd, from which a voter reads the CA key.
 	Catalog *etcd.Member
 	Dir     identity.Dir
@@ -92,7 +92,7 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 		if wait == 0 && st != nil {
 			err := r.Renew(ctx)
 			if err == nil {
-				err = r.UpdateRecord(ctx, p, st) // If this fails, Manager.Run updates the record at the next change.
+				err = r.UpdateRecord(ctx, p) // If this fails, Manager.Run updates the record at the next change.
 			}
 			if !errLog.Report(ctx, err) {
 				failures, warned = 0, false

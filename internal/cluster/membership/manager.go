@@ -95,7 +95,7 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 			if trust.Report(ctx, m.followCAs(ctx, p, st)) {
 				wait = ownVoterRetry
 			}
-			if moved.Report(ctx, m.UpdateRecord(ctx, p, st)) {
+			if moved.Report(ctx, m.updateRecord(ctx, p, st.Servers.Get(p.Identity.ServerID))) {
 				wait = ownVoterRetry
 			}
 			if follow.Report(ctx, errors.Join(m.FollowCatalog(ctx, p, st), m.followAppEtcd(ctx, p, st))) {
@@ -122,7 +122,16 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 
 // UpdateRecord writes this server's address, certificate expiry and trusted CAs to its record, if
 // they have changed. All other servers rely on the record.
-func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
+//
+// UpdateRecord compares with the stored record, not with a view. A stale view could show the right
+// values after Run has overwritten them, and no later change would correct the record.
+func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session) error {
+	return m.updateRecord(ctx, p, nil)
+}
+
+// updateRecord implements UpdateRecord. It skips the request if cached, the record in the view, is
+// up to date. cached may be nil.
+func (m *Manager) updateRecord(ctx context.Context, p *etcd.Session, cached *argonv1.Server) error {
 	log, now := m.Log, p.Credentials.Bundle()
 	is := &argonv1.Server{
 		Address: p.Identity.Address, CertificateExpires: timestamppb.New(now.Identity.Expires),
@@ -132,7 +141,7 @@ func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session, st *catalog
 		return s.GetAddress() == is.GetAddress() && proto.Equal(s.GetCertificateExpires(), is.GetCertificateExpires()) &&
 			slices.Equal(s.GetTrustedCas(), is.GetTrustedCas()) && s.GetIssuingCa() == is.GetIssuingCa()
 	}
-	if holds(st.Servers.Get(p.Identity.ServerID)) {
+	if holds(cached) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, etcd.MemberTimeout)
