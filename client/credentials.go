@@ -59,7 +59,7 @@ func (c *Client) RequestMetricsCredentials(ctx context.Context, name string, ttl
 func (c *Client) RenewCredentials(ctx context.Context, old *Credentials) (*Credentials, error) {
 	pair, err := tls.X509KeyPair(old.Certificate, old.Key)
 	if err != nil {
-		return nil, fmt.Errorf("client certificate: %w", err)
+		return nil, fmt.Errorf("load client certificate: %w", err)
 	}
 	key, ok := pair.PrivateKey.(crypto.Signer)
 	if !ok {
@@ -115,7 +115,7 @@ func LoadCredentials(dir string) (*Credentials, error) {
 			return nil, fmt.Errorf("client certificate: no %s in %s: create one with `argon client create` on a server and copy it here, or set its directory with --certs", f.name, dir)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("client certificate: %w", err)
+			return nil, fmt.Errorf("read client certificate: %w", err)
 		}
 		*f.into = data
 	}
@@ -195,7 +195,7 @@ func writeNew(path string, data []byte, mode fs.FileMode) error {
 func (c *Credentials) tlsConfig() (*tls.Config, error) {
 	pair, err := tls.X509KeyPair(c.Certificate, c.Key)
 	if err != nil {
-		return nil, fmt.Errorf("client certificate: %w", err)
+		return nil, fmt.Errorf("load client certificate: %w", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(c.CA) {

@@ -107,7 +107,7 @@ func (r *remote) dialOne(ctx context.Context, network, address string, bound tim
 		if errors.Is(err, context.DeadlineExceeded) {
 			return nil, &UnreachableError{At: address, Err: err}
 		}
-		return nil, fmt.Errorf("server %s: %w", address, err)
+		return nil, fmt.Errorf("TLS handshake with server %s: %w", address, err)
 	}
 	return conn, nil
 }

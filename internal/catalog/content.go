@@ -92,7 +92,7 @@ func (s *Store) CloudInitContent(ctx context.Context, id string) (*argonv1.Cloud
 	}
 	content := &argonv1.CloudInit{}
 	if err := proto.Unmarshal(res.Kvs[0].Value, content); err != nil {
-		return nil, fmt.Errorf("decode content %s: %w", id, err)
+		return nil, fmt.Errorf("decode cloud-init content %s: %w", id, err)
 	}
 	return content, nil
 }
@@ -159,7 +159,7 @@ func dropContent(ctx context.Context, e etcd, id string) error {
 	unused := clientv3.Compare(clientv3.CreateRevision(contentOfPrefix+id+"/"), "=", 0).WithPrefix()
 	_, err := e.Txn(ctx, []clientv3.Cmp{unused}, []clientv3.Op{clientv3.OpDelete(contentPrefix + id)}, nil)
 	if err != nil {
-		return fmt.Errorf("catalog: delete content %s: %w", id, err)
+		return fmt.Errorf("catalog: delete cloud-init content %s: %w", id, err)
 	}
 	return nil
 }
@@ -170,7 +170,7 @@ func dropContent(ctx context.Context, e etcd, id string) error {
 func (s *Store) SweepContent(ctx context.Context, st *State) error {
 	refs, err := s.etcd.Get(ctx, contentOfPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
-		return fmt.Errorf("catalog: list content references: %w", err)
+		return fmt.Errorf("catalog: list cloud-init content references: %w", err)
 	}
 	used := map[string]bool{}
 	for _, kv := range refs.Kvs {
@@ -183,12 +183,12 @@ func (s *Store) SweepContent(ctx context.Context, st *State) error {
 		// Keep the reference if the record has changed since st.
 		same := clientv3.Compare(clientv3.ModRevision(statePrefix+record), "=", revision)
 		if _, err := s.etcd.Txn(ctx, []clientv3.Cmp{same}, []clientv3.Op{clientv3.OpDelete(string(kv.Key))}, nil); err != nil {
-			return fmt.Errorf("catalog: delete reference from %s to content %s: %w", record, id, err)
+			return fmt.Errorf("catalog: delete reference from %s to cloud-init content %s: %w", record, id, err)
 		}
 	}
 	contents, err := s.etcd.Get(ctx, contentPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
-		return fmt.Errorf("catalog: list contents: %w", err)
+		return fmt.Errorf("catalog: list cloud-init contents: %w", err)
 	}
 	for _, kv := range contents.Kvs {
 		if id := strings.TrimPrefix(string(kv.Key), contentPrefix); !used[id] {

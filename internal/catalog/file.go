@@ -100,7 +100,7 @@ func ReadSecret(path, name string) ([]byte, error) {
 func HideSecrets(from, to string) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("catalog: remove secrets from copy: %w", err)
+			err = fmt.Errorf("catalog: remove secrets from the database copy: %w", err)
 		}
 	}()
 	src, err := bbolt.Open(from, 0o600, &bbolt.Options{Timeout: fileLockTimeout})
@@ -245,11 +245,11 @@ func (s *Store) StartIncarnation(ctx context.Context, c *argonv1.Cluster, keyNam
 		s.etcd.Put(ctx, secretsPrefix+keyName, string(key)),
 	)
 	if err != nil {
-		return fmt.Errorf("catalog: write new incarnation: %w", err)
+		return fmt.Errorf("catalog: write the restored cluster's new incarnation ID: %w", err)
 	}
 	for _, gone := range []string{leasePrefix, tokensPrefix, s.Clients.prefix} {
 		if err := s.etcd.Delete(ctx, gone, clientv3.WithPrefix()); err != nil {
-			return fmt.Errorf("catalog: delete records of the old incarnation: %w", err)
+			return fmt.Errorf("catalog: delete records left from before the restore: %w", err)
 		}
 	}
 	servers, err := s.Servers.List(ctx)

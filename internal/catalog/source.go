@@ -156,7 +156,7 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 	if v.source.refused >= maxRefusals {
 		v.source.refused, v.source.fallbackUntil = 0, time.Now().Add(fallbackDuration+rand.N(fallbackDuration))
 	}
-	return followed, fmt.Errorf("follow server %s: %w", at.GetMeta().GetName(), err)
+	return followed, fmt.Errorf("stream the catalog from server %s: %w", at.GetMeta().GetName(), err)
 }
 
 // wantNewest makes the view request at least the catalog's current revision.
@@ -220,7 +220,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 				return followed, errOtherSource
 			}
 		case err := <-broken:
-			return followed, fmt.Errorf("catalog: stream closed: %w", err)
+			return followed, fmt.Errorf("catalog: update stream from the source server closed: %w", err)
 		case <-v.progressRequests:
 			if v.needsAll() {
 				return followed, errOtherSource
@@ -231,7 +231,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 			continue
 		case <-quiet.C:
 			if asked {
-				return followed, fmt.Errorf("catalog: no response for %s", v.idleTimeout())
+				return followed, fmt.Errorf("catalog: no response for %s from the source server", v.idleTimeout())
 			}
 			if err := p.request(v.idleTimeout(), nil); err != nil {
 				return followed, err

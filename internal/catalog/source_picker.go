@@ -150,7 +150,7 @@ func (v *View) readSources(ctx context.Context) (st *State, err error) {
 func (v *View) readInto(ctx context.Context, st *State, reads ...clientv3.Op) error {
 	res, err := v.store.etcd.Txn(ctx, nil, reads, nil)
 	if err != nil {
-		return fmt.Errorf("catalog: read sources: %w", err)
+		return fmt.Errorf("catalog: read the list of source servers: %w", err)
 	}
 	for _, r := range res.Responses {
 		for _, kv := range r.GetResponseRange().GetKvs() {

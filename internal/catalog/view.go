@@ -244,7 +244,7 @@ func (v *View) Run(ctx context.Context) error {
 		}
 		if err.Error() != v.lastError {
 			v.lastError = err.Error()
-			v.log.Warn("cannot follow the catalog; retrying", "err", err)
+			v.log.Warn("cannot follow the catalog (watch failed); retrying", "err", err)
 		}
 		if err := followBackoff.Wait(ctx, failures); err != nil {
 			return nil

@@ -297,7 +297,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 		server := m.view.State().Servers.Get(serverID)
 		peer := mirror.Peer{ServerID: serverID, MayInspect: server != nil && !record.Confined(server)}
 		if err := m.mirror.Serve(ctx, conn, peer); err != nil {
-			s.Log.Debug("connection from primary closed", "server", serverID, "err", err)
+			s.Log.Debug("replication connection from a volume's primary closed", "server", serverID, "err", err)
 		}
 	}
 	serve := map[string]dataport.Handler{

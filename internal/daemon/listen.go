@@ -73,7 +73,7 @@ func (l *listeners) close() {
 // any existing socket is stale.
 func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("remove stale socket: %w", err)
+		return nil, fmt.Errorf("remove stale admin socket: %w", err)
 	}
 	private := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var chmodErr error

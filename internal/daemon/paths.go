@@ -68,7 +68,7 @@ var errInUse = errors.New("another server is using the directory")
 func (p paths) lock() (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(p.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open directory lock: %w", err)
+		return nil, fmt.Errorf("open the lock file of the server directory: %w", err)
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = f.Close()

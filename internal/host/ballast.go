@@ -127,7 +127,7 @@ func (b *Ballast) Check() error {
 	switch was := b.Full(); nextBallastStep(was, free, b.size) {
 	case ballastRelease:
 		if err := os.Remove(b.path()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("remove ballast file: %w", err)
+			return fmt.Errorf("remove the ballast file that reserves disk space for the catalog: %w", err)
 		}
 		b.set(true)
 		b.log.Error("disk is full; released the space reserved for the catalog; free up disk space", "dir", b.dir, "bytes", b.size)
@@ -156,7 +156,7 @@ func (b *Ballast) set(short bool) {
 func (b *Ballast) fill() error {
 	f, err := os.OpenFile(b.path(), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return fmt.Errorf("create ballast file: %w", err)
+		return fmt.Errorf("create the ballast file that reserves disk space for the catalog: %w", err)
 	}
 	defer f.Close()
 	err = unix.Fallocate(int(f.Fd()), 0, 0, int64(b.size))
@@ -164,7 +164,7 @@ func (b *Ballast) fill() error {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return os.Remove(b.path())
 	case err != nil:
-		return errors.Join(fmt.Errorf("allocate %d bytes of ballast: %w", b.size, err), os.Remove(b.path()))
+		return errors.Join(fmt.Errorf("reserve %d bytes of disk space for the catalog: %w", b.size, err), os.Remove(b.path()))
 	}
 	return nil
 }

@@ -58,7 +58,7 @@ func (s *Store) checkDataFits(ctx context.Context, g *Received, d disk) error {
 		Required int64 `json:"required"`
 	}
 	if err := json.Unmarshal(out, &m); err != nil {
-		return fmt.Errorf("measure image: %w", err)
+		return fmt.Errorf("get the image's virtual size: %w", err)
 	}
 	return s.checkFreeSpace(m.Required)
 }
@@ -109,7 +109,7 @@ func (s *Store) virtualSize(ctx context.Context, g *Received, d disk) (int64, er
 		Encrypted bool   `json:"encrypted"`
 	}
 	if err := json.Unmarshal(out, &info); err != nil {
-		return 0, fmt.Errorf("measure image: %w", err)
+		return 0, fmt.Errorf("get the image's virtual size: %w", err)
 	}
 	switch {
 	case info.Backing != "":
@@ -117,7 +117,7 @@ func (s *Store) virtualSize(ctx context.Context, g *Received, d disk) (int64, er
 	case info.Encrypted:
 		return 0, notImagef("the %s file is encrypted: decrypt it first", d.format)
 	case info.Format != string(d.format):
-		return 0, fmt.Errorf("measure image: format is %s, expected %s", info.Format, d.format)
+		return 0, fmt.Errorf("get the image's virtual size: format is %s, expected %s", info.Format, d.format)
 	}
 	return info.Size, nil
 }

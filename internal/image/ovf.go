@@ -273,7 +273,7 @@ func ovfName(href string, files map[string]section) string {
 func detectFormatAt(r io.ReaderAt, size int64) (Format, error) {
 	head := make([]byte, min(size, peekSize))
 	if err := readAt(r, head, 0); err != nil {
-		return "", fmt.Errorf("read header: %w", err)
+		return "", fmt.Errorf("read header of the disk image: %w", err)
 	}
 	return detectFormat(head, "")
 }

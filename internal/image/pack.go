@@ -86,7 +86,7 @@ func (s *Store) packDisk(ctx context.Context, d Source, options []string, progre
 		Required int64 `json:"required"`
 	}
 	if err := json.Unmarshal(out, &m); err != nil {
-		return nil, fmt.Errorf("measure volume: %w", err)
+		return nil, fmt.Errorf("get the volume's size for export: %w", err)
 	}
 	if err := s.checkFreeSpace(m.Required); err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func (p *Packed) describe(about Description, disks []Source) error {
 	for i := range p.files {
 		st, err := p.files[i].file.Stat()
 		if err != nil {
-			return fmt.Errorf("pack disks: %w", err)
+			return fmt.Errorf("pack disks for export: %w", err)
 		}
 		p.files[i].size = st.Size()
 	}
@@ -121,7 +121,7 @@ func (p *Packed) describe(about Description, disks []Source) error {
 	for _, f := range p.files {
 		h := sha256.New()
 		if _, err := io.Copy(h, io.NewSectionReader(f.file, 0, f.size)); err != nil {
-			return fmt.Errorf("pack disks: %w", err)
+			return fmt.Errorf("pack disks for export: %w", err)
 		}
 		fmt.Fprintf(&sums, "SHA256(%s)= %x\n", f.name, h.Sum(nil))
 	}

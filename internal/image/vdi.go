@@ -31,7 +31,7 @@ func checkVDI(r io.ReaderAt, size int64) (uint64, error) {
 	}
 	switch {
 	case kind != dynamic && kind != static:
-		return 0, notImagef("the vdi file stores only the difference from a parent image (type %d)", kind)
+		return 0, notImagef("the vdi file cannot be imported: it stores only the difference from a parent image (type %d)", kind)
 	case block == 0 || block > 1<<30 || allocated > maxData/block:
 		return 0, notImagef("the vdi file is damaged: %d blocks of %d bytes", allocated, block)
 	case data+block*allocated > uint64(size):

@@ -404,7 +404,7 @@ func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn
 	select {
 	case p.tunnelled <- struct{}{}:
 	default:
-		return nil, target, errors.Join(errors.New("too many tunnels"), answer(tunnelBusy))
+		return nil, target, errors.Join(errors.New("too many tunnels for published ports"), answer(tunnelBusy))
 	}
 	defer func() {
 		if err != nil {

@@ -36,7 +36,7 @@ func (a *API) profiles() http.Handler {
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c := ops.CallerFrom(r.Context()); c.Kind != ops.Admin || c.By != nil {
-			a.writeHTTPError(w, r, ops.Errorf(ops.ReasonNotAllowed, "profiles are read only through the server's own unix socket"))
+			a.writeHTTPError(w, r, ops.Errorf(ops.ReasonNotAllowed, "pprof profiles are read only through the server's own unix socket"))
 			return
 		}
 		mux.ServeHTTP(w, r)

@@ -57,7 +57,7 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	c, perm := ops.CallerFrom(ctx), permissionOf(procedure)
 	switch {
 	case perm == nil:
-		return ops.Errorf(ops.ReasonNotAllowed, "%.100q declares no permission", procedure)
+		return ops.Errorf(ops.ReasonNotAllowed, "RPC %.100q is denied because it declares no permission", procedure)
 	case procedure == argonv1connect.ServerServiceIntroduceProcedure:
 		return a.authorizeIntroduction(c) // must work without the catalog
 	}
@@ -159,6 +159,6 @@ func (a *API) recordClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
 		MetricsOnly: c.Kind == ops.Monitor,
 	})
 	if err != nil && !errors.Is(err, catalog.ErrExists) {
-		a.log.Warn("failed to record legacy client certificate", "client", c.ID, "err", err)
+		a.log.Warn("failed to save legacy client certificate in the catalog", "client", c.ID, "err", err)
 	}
 }

@@ -51,7 +51,7 @@ func (s *Services) isConfined() bool {
 func allowRoute(st *catalog.State, state tls.ConnectionState) error {
 	id, err := dataport.AllowServer(st, state)
 	if err == nil && record.Confined(st.Servers.Get(id)) {
-		return fmt.Errorf("server %s is a non-voting server", id)
+		return fmt.Errorf("server %s is a non-voting server and may not join the NATS mesh", id)
 	}
 	return err
 }

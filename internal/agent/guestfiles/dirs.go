@@ -40,7 +40,7 @@ func (d Dirs) Make(guestID string) (string, error) {
 	// An interrupted start can leave the directory owned by the guest's user. Take it back, so that
 	// this user cannot rename the files that the daemon is about to write there.
 	if err := errors.Join(os.Lchown(dir, os.Geteuid(), os.Getegid()), os.Chmod(dir, 0o700)); err != nil {
-		return "", fmt.Errorf("reclaim guest directory: %w", err)
+		return "", fmt.Errorf("reset owner and mode of guest directory: %w", err)
 	}
 	return dir, nil
 }

@@ -203,7 +203,7 @@ func (rc *Reconciler) setReady(ctx context.Context, id string, ready bool) error
 		return reconcile.ErrStale
 	}
 	if err != nil {
-		return fmt.Errorf("record state of image copy: %w", err)
+		return fmt.Errorf("save the image copy's state in the catalog: %w", err)
 	}
 	return nil
 }
@@ -245,7 +245,7 @@ func (rc *Reconciler) Request(ctx context.Context, imageID string) error {
 		return reconcile.ErrStale
 	}
 	if err != nil {
-		return fmt.Errorf("request image copy: %w", err)
+		return fmt.Errorf("request a copy of the image for this server: %w", err)
 	}
 	return nil
 }

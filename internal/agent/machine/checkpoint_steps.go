@@ -152,7 +152,7 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoin
 		return nil, reconcile.ErrStale
 	}
 	if err != nil {
-		return nil, fmt.Errorf("record checkpoint start: %w", err)
+		return nil, fmt.Errorf("save the checkpoint start in the catalog: %w", err)
 	}
 	return now, nil
 }
@@ -339,7 +339,7 @@ func (cp *checkpoints) requestSnapshots(ctx context.Context, c *argonv1.Checkpoi
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("request snapshots: %w", err)
+			return nil, fmt.Errorf("request disk snapshots for the checkpoint: %w", err)
 		}
 		c.Snapshots = maps.Clone(next.Snapshots)
 		return epochs, nil
@@ -431,7 +431,7 @@ func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record checkpoint failure: %w", err)
+		return fmt.Errorf("save the checkpoint failure in the catalog: %w", err)
 	}
 	if affected != nil {
 		cp.Emit(ctx, record.MachineEvent(affected, argonv1.Severity_SEVERITY_WARNING, "checkpoint-failed",

@@ -57,7 +57,7 @@ func (rc *Reconciler) recordTaskResult(ctx context.Context, m *argonv1.Machine, 
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("record task result: %w", err)
+		return fmt.Errorf("save the task result in the catalog: %w", err)
 	}
 	return nil
 }

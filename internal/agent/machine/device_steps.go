@@ -220,7 +220,7 @@ func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change
 		return nil, reconcile.ErrStale
 	}
 	if err != nil && !errors.Is(err, reconcile.ErrStale) {
-		return nil, fmt.Errorf("record devices of machine %s: %w", m.GetMeta().GetName(), err)
+		return nil, fmt.Errorf("save the devices of machine %s in the catalog: %w", m.GetMeta().GetName(), err)
 	}
 	return now, err
 }
@@ -236,7 +236,7 @@ func (hp *hotplug) plugDisk(ctx context.Context, m *argonv1.Machine, g *guest, i
 			err = g.plugger.AddDisk(ctx, disk)
 		}
 		if err != nil {
-			return fmt.Errorf("disk %s: %w", hp.volumeName(id), err)
+			return fmt.Errorf("hot-plug disk %s: %w", hp.volumeName(id), err)
 		}
 		return nil
 	})
@@ -250,7 +250,7 @@ func (hp *hotplug) plugNIC(ctx context.Context, m *argonv1.Machine, g *guest, ma
 		}
 		defer closeDevices(n)
 		if err := g.plugger.AddNetwork(ctx, n); err != nil {
-			return fmt.Errorf("NIC %s: %w", mac, err)
+			return fmt.Errorf("hot-plug NIC %s: %w", mac, err)
 		}
 		return nil
 	})

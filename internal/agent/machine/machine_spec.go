@@ -128,7 +128,7 @@ func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, 
 		return nil, reconcile.ErrStale
 	}
 	if err != nil {
-		return nil, fmt.Errorf("record machine start: %w", err)
+		return nil, fmt.Errorf("mark the machine as starting in the catalog: %w", err)
 	}
 	return record.AsStarted(m), nil
 }

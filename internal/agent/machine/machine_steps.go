@@ -353,7 +353,7 @@ func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Lim
 	case errors.Is(err, hypervisor.ErrUnsupported):
 		detail = err.Error()
 	case err != nil:
-		return fmt.Errorf("set limits: %w", err)
+		return fmt.Errorf("set the guest's resource limits: %w", err)
 	}
 	rc.table.update(func() { g.limits.set, g.limits.unknown, g.limits.detail = limits, false, detail })
 	return nil

@@ -112,7 +112,7 @@ func (rc *Reconciler) recordPowerOff(ctx context.Context, m *argonv1.Machine) er
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("record guest poweroff: %w", err)
+		return fmt.Errorf("save the guest's poweroff in the catalog: %w", err)
 	}
 	rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-powered-off", why))
 	return nil

@@ -246,7 +246,7 @@ func (mg *migrations) recordFailure(ctx context.Context, m *argonv1.Machine, why
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("record migration failure: %w", err)
+		return fmt.Errorf("save the migration failure in the catalog: %w", err)
 	}
 	mg.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-migration-failed",
 		fmt.Sprintf("migration to %s failed: %s", mg.serverName(mig.GetToServerId()), why)))
@@ -353,7 +353,7 @@ func (mg *migrations) announceReceiver(ctx context.Context, m *argonv1.Machine) 
 		return reconcile.ErrStale
 	}
 	if err != nil {
-		return fmt.Errorf("record that the target guest is ready: %w", err)
+		return fmt.Errorf("save in the catalog that the migration's target guest is ready: %w", err)
 	}
 	return nil
 }
@@ -407,7 +407,7 @@ func (mg *migrations) recordArrival(ctx context.Context, m *argonv1.Machine, at 
 		return reconcile.ErrStale
 	}
 	if err != nil {
-		return fmt.Errorf("record resume time: %w", err)
+		return fmt.Errorf("save the guest's resume time in the catalog: %w", err)
 	}
 	return nil
 }

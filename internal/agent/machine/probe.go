@@ -29,11 +29,11 @@ func (p *Pass) planProbe() {
 func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Server) error {
 	driver := rc.drivers.For(hypervisor.KindVM)
 	if driver == nil {
-		return errors.New("probe acceleration: no driver runs virtual machines")
+		return errors.New("detect hardware acceleration: this server has no driver for virtual machines")
 	}
 	probe, err := driver.Probe(ctx)
 	if err != nil {
-		return fmt.Errorf("probe acceleration: %w", err)
+		return fmt.Errorf("detect hardware acceleration: %w", err)
 	}
 	_, err = rc.Store.Servers.Update(ctx, rc.ServerID, func(s *argonv1.Server) error {
 		if s.GetAcceleration() == accelerationOf(probe.Acceleration) && s.GetAccelerationDetail() == probe.Reason {
@@ -43,7 +43,7 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 		return nil
 	})
 	if err != nil && !errors.Is(err, reconcile.ErrStale) {
-		return fmt.Errorf("record acceleration: %w", err)
+		return fmt.Errorf("save the server's hardware acceleration in the catalog: %w", err)
 	}
 	if probe.Reason != "" {
 		rc.emitOnce(ctx, &argonv1.Event{

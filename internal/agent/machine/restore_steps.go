@@ -173,7 +173,7 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 		return reconcile.ErrStale
 	}
 	if err != nil {
-		return fmt.Errorf("record resume failure: %w", err)
+		return fmt.Errorf("save the resume failure in the catalog: %w", err)
 	}
 	cp.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-not-resumed", fmt.Sprintf("%v: %s", why, what)))
 	return nil

@@ -65,7 +65,7 @@ func Closed(c <-chan struct{}) bool {
 
 // ErrStale means that a record changed after a decision was based on it. It is not a failure: the
 // decision is made again once the view shows the change.
-var ErrStale = errors.New("record changed concurrently")
+var ErrStale = errors.New("catalog record changed concurrently")
 
 // WriteContext returns a context for a catalog write that has a timeout but ignores cancellation. A
 // write may appear in the view before its response arrives. The next pass then cancels the job that

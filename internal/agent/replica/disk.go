@@ -132,7 +132,7 @@ func (rc *Reconciler) recordDisks(ctx context.Context) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record disk state: %w", err)
+		return fmt.Errorf("save the disk state in the catalog: %w", err)
 	}
 	rc.mu.Lock()
 	events := diskEvents(was, is, rc.disk.unrecorded)

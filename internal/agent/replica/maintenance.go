@@ -130,7 +130,7 @@ func (rc *Reconciler) recordFlattened(ctx context.Context, v *argonv1.Volume, re
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record replica %d as flattened: %w", replicaID, err)
+		return fmt.Errorf("mark replica %d as flattened in the catalog: %w", replicaID, err)
 	}
 	return nil
 }

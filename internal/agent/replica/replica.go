@@ -206,7 +206,7 @@ func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req 
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record replica %d: %w", req.ReplicaID, err)
+		return fmt.Errorf("save replica %d in the catalog: %w", req.ReplicaID, err)
 	}
 	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_INFO, "replica-created", fmt.Sprintf("replica %d created", req.ReplicaID)))
 	return nil
@@ -247,7 +247,7 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *argonv1.Volume, missin
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("record that replica %d is missing: %w", missing.GetId(), err)
+		return fmt.Errorf("save in the catalog that replica %d is missing: %w", missing.GetId(), err)
 	}
 	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "replica-missing", fmt.Sprintf("replica %d: %s", missing.GetId(), why)))
 	return nil

@@ -58,7 +58,7 @@ func (rc *Reconciler) measure(ctx context.Context, known *argonv1.Usage, server 
 		return nil
 	}
 	if err := rc.Store.PutUsage(ctx, u); err != nil {
-		return fmt.Errorf("record disk usage: %w", err)
+		return fmt.Errorf("save disk usage in the catalog: %w", err)
 	}
 	return nil
 }

@@ -204,7 +204,7 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 		case use.GetVariable() == "":
 			f.Files = append(f.Files, container.File{Target: use.GetPath(), Data: value, Mode: 0o400})
 		case bytes.IndexByte(value, 0) >= 0:
-			return f, fmt.Errorf("secret %s contains a NUL byte and cannot be an environment variable: use a file", use.GetName())
+			return f, fmt.Errorf("secret %s contains a NUL byte and cannot be an environment variable: mount it as a file", use.GetName())
 		default:
 			f.Variables = append(f.Variables, use.GetVariable()+"="+string(value))
 		}

@@ -131,7 +131,7 @@ func (c *Coordinator) reportShutdownRisks(ctx context.Context) {
 	for _, risk := range risks {
 		c.Log.Warn("stopping although the cluster depends on this server", "risk", risk.Text)
 	}
-	message := "stops although " + risks[0].Text
+	message := "the server is stopping although " + risks[0].Text
 	if len(risks) > 1 {
 		message += fmt.Sprintf("; %d more in its log", len(risks)-1)
 	}

@@ -62,7 +62,7 @@ func (s *sockets) adopt(path string) (net.Listener, error) {
 	}
 	ln, err := net.FileListener(f)
 	if err != nil {
-		return nil, fmt.Errorf("adopt socket %s: %w", path, err)
+		return nil, fmt.Errorf("adopt socket %s from the fd store: %w", path, err)
 	}
 	return ln, nil
 }
@@ -74,7 +74,7 @@ func (s *sockets) create(ctx context.Context, path string) (net.Listener, error)
 	}
 	f, err := ln.File()
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("store socket %s: %w", path, err), ln.Close())
+		return nil, errors.Join(fmt.Errorf("save socket %s in the fd store: %w", path, err), ln.Close())
 	}
 	defer f.Close()
 	if err := s.fdStore.Keep(ctx, path, f); err != nil {

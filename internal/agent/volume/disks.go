@@ -88,7 +88,7 @@ func (rc *Reconciler) JoinSnapshot(ctx context.Context, group string, volumes in
 	return rc.driver.JoinSnapshot(ctx, group, volumes, stop)
 }
 
-var errEnded = errors.New("attachment ended")
+var errEnded = errors.New("the volume was detached")
 
 // Flush makes a machine's writes to the given disks durable.
 func (rc *Reconciler) Flush(ctx context.Context, disks []string) error {

@@ -240,7 +240,7 @@ func (rc *Reconciler) drop(id string, local *volume) error {
 	local.attachment.Abandon()
 	rc.forget(local)
 	if err != nil {
-		rc.Log.Warn("volume attachment ended", "volume", id, "err", err)
+		rc.Log.Warn("volume was detached unexpectedly", "volume", id, "err", err)
 	}
 	return nil
 }
@@ -344,7 +344,7 @@ func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 			return nil
 		})
 		if err != nil {
-			return fmt.Errorf("record volume connection: %w", err)
+			return fmt.Errorf("save the volume connection in the catalog: %w", err)
 		}
 		return nil
 	}})
@@ -362,7 +362,7 @@ func (rc *Reconciler) requestRelease(ctx context.Context, id string) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("request release of volume: %w", err)
+		return fmt.Errorf("ask the volume's primary to release it: %w", err)
 	}
 	return nil
 }

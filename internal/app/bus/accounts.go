@@ -81,7 +81,9 @@ func (a *accounts) Fetch(name string) (string, error) {
 }
 
 // Store implements server.AccountResolver. It always fails.
-func (a *accounts) Store(string, string) error { return errors.New("accounts are not stored") }
+func (a *accounts) Store(string, string) error {
+	return errors.New("the bus does not support storing NATS accounts")
+}
 
 // IsReadOnly implements server.AccountResolver. Store is not supported.
 func (a *accounts) IsReadOnly() bool { return true }

@@ -86,7 +86,7 @@ func Run(ctx context.Context, o Options) error {
 	defer b.nats.Shutdown()
 	var err error
 	if b.gates, err = new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0"); err != nil {
-		return fmt.Errorf("listen for account links: %w", err)
+		return fmt.Errorf("listen for the leaf node connections of each NATS account on the bus: %w", err)
 	}
 	defer b.gates.Close()
 	if b.adjust != nil {
@@ -240,7 +240,7 @@ func (b *bus) link(accounts []string) error {
 		})
 	}
 	if err := b.nats.ReloadOptions(b.options(links)); err != nil {
-		return fmt.Errorf("link accounts to the mesh: %w", err)
+		return fmt.Errorf("connect NATS accounts to the messaging mesh: %w", err)
 	}
 	return nil
 }

@@ -168,7 +168,7 @@ func errorResponse(reason error) ([]byte, error) {
 // admit returns the reason for refusing a request, if there is one.
 func (g *guard) admit(api string, m message) (forwarded, error) {
 	if size := len(m.header) + len(m.body); size > maxDefinitionBytes {
-		return forwarded{}, fmt.Errorf("the definition has %d bytes, and the limit is %d", size, maxDefinitionBytes)
+		return forwarded{}, fmt.Errorf("the stream or consumer definition has %d bytes, and the limit is %d", size, maxDefinitionBytes)
 	}
 	account, err := requester(m.header)
 	if err != nil {
@@ -187,7 +187,7 @@ func (g *guard) admit(api string, m message) (forwarded, error) {
 		}
 	}
 	if len(others) >= maxInFlight {
-		return forwarded{}, fmt.Errorf("%d definitions are already in progress; try again later", maxInFlight)
+		return forwarded{}, fmt.Errorf("%d stream or consumer definitions are already in progress; try again later", maxInFlight)
 	}
 	return forwarded{d, account, m.reply, now}, g.quota.check(g.nats, account, d, others)
 }

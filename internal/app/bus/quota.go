@@ -147,7 +147,7 @@ func checkTokens(subjects []string) error {
 func (q quota) check(s *server.Server, accountKey string, d definition, inFlight []definition) error {
 	account, err := s.LookupAccount(accountKey)
 	if err != nil {
-		return fmt.Errorf("look up account: %w", err)
+		return fmt.Errorf("look up NATS account: %w", err)
 	}
 	usage := account.JetStreamUsage()
 	kind, used, limit := "streams", usage.Streams, q.streams

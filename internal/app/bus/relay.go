@@ -14,7 +14,7 @@ import (
 	"sync"
 )
 
-var errNoConnect = errors.New("the first line is not a NATS CONNECT")
+var errNoConnect = errors.New("invalid NATS handshake: the first line is not a CONNECT message")
 
 // connectOptions are the fields of a CONNECT line.
 type connectOptions map[string]any
@@ -43,7 +43,7 @@ func relay(ctx context.Context, client, nats io.ReadWriteCloser, authenticate fu
 		input := bufio.NewReaderSize(client, relayBuffer)
 		line, err := input.ReadSlice('\n')
 		if err != nil {
-			return fmt.Errorf("read CONNECT: %w", err)
+			return fmt.Errorf("read CONNECT from the NATS client: %w", err)
 		}
 		if line, err = rewriteConnect(line, authenticate); err != nil {
 			return err

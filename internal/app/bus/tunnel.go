@@ -57,7 +57,7 @@ func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLoo
 	}
 	account, changed := lookup(ctx, instanceID)
 	if account == "" {
-		return refuse(conn, fmt.Errorf("instance %q is not assigned to this server", instanceID))
+		return refuse(conn, fmt.Errorf("instance %q is not assigned to this server, so its NATS connection is refused", instanceID))
 	}
 	watching.Go(func() {
 		defer cancel()

@@ -71,12 +71,12 @@ func (s *console) shutdown() {
 func (k *shimState) attach(l link.Conn) error {
 	s := k.console
 	if s == nil {
-		return errors.New("container was started without a terminal")
+		return errors.New("cannot attach: container was started without a terminal")
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.watchers == nil {
-		return errors.New("main process has exited")
+		return errors.New("cannot attach: the container's main process has exited")
 	}
 	outputPipe, w, err := os.Pipe()
 	if err != nil {

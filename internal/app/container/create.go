@@ -130,7 +130,7 @@ func (k *shimState) requestCreate(u *setupHelper, dir string, o ShimConfig) (mad
 // grow expands a volume to its new size.
 func (u *setupHelper) grow(g GrowRequest) error {
 	if !u.servesVolumes {
-		return errors.New("the container has no volumes")
+		return errors.New("cannot grow volume: the container has no volumes")
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()

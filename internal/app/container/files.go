@@ -72,7 +72,7 @@ func (k *shimState) updateFiles(files []File, s unix.Signal) error {
 	for _, f := range files {
 		has := k.files[filepath.Clean(f.Target)]
 		if has == nil {
-			return fmt.Errorf("container was started without a file at %s", f.Target)
+			return fmt.Errorf("cannot update file: container was started without a file at %s", f.Target)
 		}
 		if bytes.Equal(has.data, f.Data) {
 			continue

@@ -28,7 +28,7 @@ func openRelays(wanted []Relay) (list []relay, err error) {
 			for _, r := range list {
 				_ = r.Close()
 			}
-			return nil, fmt.Errorf("open relay port: %w", err)
+			return nil, fmt.Errorf("listen on the container's loopback port for a forwarded socket: %w", err)
 		}
 		list = append(list, relay{l, r.Socket})
 	}

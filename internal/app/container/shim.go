@@ -191,7 +191,7 @@ func (k *shimState) signal(s unix.Signal) error {
 		k.killed.Store(true)
 	}
 	if err := k.main.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("send %s: %w", unix.SignalName(s), err)
+		return fmt.Errorf("send %s to the container's main process: %w", unix.SignalName(s), err)
 	}
 	return nil
 }

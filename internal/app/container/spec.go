@@ -115,7 +115,7 @@ func (s *Spec) check() error {
 		case target == "/":
 			return fmt.Errorf("mount %s at /: cannot replace the root file system", m.Source)
 		case seen[target]:
-			return fmt.Errorf("two mounts at %s", target)
+			return fmt.Errorf("two mounts at %s: each mount needs its own target path", target)
 		}
 		seen[target] = true
 	}

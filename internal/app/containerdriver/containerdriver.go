@@ -77,7 +77,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	}
 	service, err := h.opts.Serve(ctx, s.ID)
 	if err != nil {
-		return nil, fmt.Errorf("start cluster services: %w", err)
+		return nil, fmt.Errorf("start cluster services for the app instance: %w", err)
 	}
 	defer func() {
 		if err != nil {

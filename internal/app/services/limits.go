@@ -188,7 +188,7 @@ func (b *meteredBody) finish() {
 func releaseMessages(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	body, ok := stream.Context().Value(bodyKey{}).(*meteredBody)
 	if !ok {
-		return status.Error(codes.Internal, "request has no budget")
+		return status.Error(codes.Internal, "internal error: the request's size is not being metered")
 	}
 	if info.IsClientStream {
 		stream = releasingStream{stream, body}

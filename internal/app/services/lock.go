@@ -175,7 +175,7 @@ func (d *backend) lockHeldError(ctx context.Context, prefix string) error {
 		return err
 	}
 	if c == nil {
-		return httpError{http.StatusConflict, "lock was held until now; try again"}
+		return httpError{http.StatusConflict, "timed out waiting for the lock, which has just been released; try again"}
 	}
 	return httpError{http.StatusConflict, fmt.Sprintf("lock is held by instance %d on server %s", c.Instance, c.Server)}
 }

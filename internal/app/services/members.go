@@ -47,7 +47,7 @@ func (d *backend) members(ctx context.Context) (any, int64, error) {
 	for _, kv := range res.Kvs {
 		var m member
 		if err := json.Unmarshal(kv.Value, &m); err != nil {
-			return nil, 0, fmt.Errorf("decode member: %w", err)
+			return nil, 0, fmt.Errorf("decode app member entry: %w", err)
 		}
 		list.Members = append(list.Members, m)
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrExhausted indicates that no address or subnet is free.
-var ErrExhausted = errors.New("pool is exhausted")
+var ErrExhausted = errors.New("address pool is exhausted")
 
 // LinkLocalGateway is the link-local address of the gateway in every IPv6 network. It is the same
 // on every server, so a guest's default route stays valid after the guest moves.

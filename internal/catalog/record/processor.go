@@ -77,7 +77,7 @@ func ProcessorFits(h *argonv1.Hardware, s *argonv1.Server) error {
 	case p == cpuLevelHost && h.GetCpuName() != s.GetCpuName():
 		return fmt.Errorf("%w of %s, but the target server has %s: stop the machine first", ErrCPUPassthrough, h.GetCpuName(), s.GetCpuName())
 	case p > cpuLevelHost && s.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED && s.GetCpuLevel() < p:
-		return fmt.Errorf("guest was started with CPU level %s, but the target server has %s: stop the machine first", FormatEnum(p), FormatEnum(s.GetCpuLevel()))
+		return fmt.Errorf("guest was started with CPU level %s, but the target server has only %s: stop the machine first", FormatEnum(p), FormatEnum(s.GetCpuLevel()))
 	}
 	return nil
 }

@@ -121,7 +121,7 @@ func (g *appGuard) catchUp(ctx context.Context) error {
 		return err
 	}
 	if err := server.LinearizableReadNotify(ctx); err != nil {
-		return status.Errorf(codes.Unavailable, "catch up with the app etcd: %v", err)
+		return status.Errorf(codes.Unavailable, "wait for this voter to catch up with the app etcd: %v", err)
 	}
 	return g.confinement.catchUp(ctx)
 }

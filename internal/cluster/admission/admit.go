@@ -56,7 +56,7 @@ func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argon
 	case a.admitting <- struct{}{}:
 		defer func() { <-a.admitting }()
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for earlier admissions: %w", ctx.Err())
+		return nil, fmt.Errorf("wait for other servers to finish joining: %w", ctx.Err())
 	}
 	for try := 1; ; try++ {
 		res, err := a.TryAdmit(ctx, p, tok, req)

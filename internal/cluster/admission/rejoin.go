@@ -21,7 +21,7 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 	}
 	cert, err := pki.ParseCertificate([]byte(req.GetFormerCertificatePem()))
 	if err != nil {
-		return nil, fmt.Errorf("parse certificate from earlier incarnation: %w", err)
+		return nil, fmt.Errorf("parse the server's certificate from before the restore: %w", err)
 	}
 	who, err := verifyFormer(cert, c)
 	if err != nil {
@@ -29,7 +29,7 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 	}
 	csr, err := x509.ParseCertificateRequest(req.GetCertificateRequest())
 	if err != nil || !pki.SamePublicKey(csr.PublicKey, cert.PublicKey) {
-		return nil, errors.New("certificate from earlier incarnation does not match the key of the request")
+		return nil, errors.New("the server's certificate from before the restore does not match the key of the rejoin request")
 	}
 	for _, s := range servers {
 		if s.GetMeta().GetId() != who.ID {
@@ -50,7 +50,7 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 	for _, text := range c.GetFormerCaCertificatesPem() {
 		ca, err := pki.ParseCertificate([]byte(text))
 		if err != nil {
-			return pki.Identity{}, fmt.Errorf("parse CA certificate of earlier incarnation: %w", err)
+			return pki.Identity{}, fmt.Errorf("parse the CA certificate from before the restore: %w", err)
 		}
 		if who, err := pki.VerifyServer(cert, ca); err == nil {
 			return who, nil

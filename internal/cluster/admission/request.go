@@ -35,7 +35,7 @@ func SaveResponse(d identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer,
 		return nil, errors.New("CA certificate does not match the token's fingerprint")
 	}
 	if len(res.GetEtcdEndpoints()) == 0 {
-		return nil, errors.New("admission response lists no etcd endpoints")
+		return nil, errors.New("the cluster's join response lists no etcd endpoints")
 	}
 	keyPEM, err := pki.EncodeKey(key)
 	if err != nil {

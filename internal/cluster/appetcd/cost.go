@@ -144,7 +144,7 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 		}
 		loaded, err := measure(ctx, store, r, remaining)
 		if err != nil {
-			return status.Errorf(codes.Unavailable, "measure request: %v", err)
+			return status.Errorf(codes.Unavailable, "estimate the size of the etcd response: %v", err)
 		}
 		if remaining -= loaded; remaining < 0 {
 			return ErrResponseTooLarge

@@ -66,7 +66,7 @@ func (p *App) loadOrRegister(ctx context.Context) error {
 		next++
 	}
 	if next > maxNumber {
-		return errors.New("app numbers are exhausted")
+		return errors.New("no key space numbers are left for a new app")
 	}
 	_, err = clientv3.RetryKVClient(p.etcd).Txn(ctx, registration(p.id, next), grpc.WaitForReady(true))
 	return clientv3.ContextError(ctx, err) // The next call reads the result.
@@ -91,7 +91,7 @@ func registration(appID string, number int64) *etcdserverpb.TxnRequest {
 func parseNumber(b []byte) (int64, error) {
 	n, err := strconv.ParseInt(string(b), 10, 64)
 	if err != nil || n <= 0 || n > maxNumber {
-		return 0, fmt.Errorf("invalid stored app number %q", b)
+		return 0, fmt.Errorf("invalid stored key space number %q", b)
 	}
 	return n, nil
 }

@@ -51,7 +51,7 @@ func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error 
 	a := &usageTracker{etcd: etcd, quota: most, used: map[string]int64{}, full: map[string]bool{}}
 	revision, err := a.count(ctx)
 	if err != nil {
-		return fmt.Errorf("measure app usage: %w", err)
+		return fmt.Errorf("measure the apps' etcd storage usage: %w", err)
 	}
 	for app := range a.used {
 		if err := a.updateMarker(ctx, app); err != nil {
@@ -65,7 +65,7 @@ func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error 
 	}
 	for res := range etcd.Watch(ctx, dataPrefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithPrevKV()) {
 		if err := res.Err(); err != nil {
-			return fmt.Errorf("watch app usage: %w", err)
+			return fmt.Errorf("watch the apps' etcd storage usage: %w", err)
 		}
 		changed := map[string]bool{}
 		for _, e := range res.Events {
@@ -83,7 +83,7 @@ func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error 
 		}
 	}
 	if ctx.Err() == nil {
-		return errors.New("watch app usage: watch closed")
+		return errors.New("watch the apps' etcd storage usage: watch closed")
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func (c checker) runs(m *argonv1.Machine) bool { return m.GetAssignment().GetSer
 // migrations.
 func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if is.GetSpec() == nil || is.GetRun() == nil || is.GetAssignment() == nil || is.GetStatus() == nil {
-		return denied("remove a part of the record")
+		return denied("remove a part of the record (the machine's spec, run state, assignment or status)")
 	}
 	if !c.runs(was) && was.GetAssignment().GetMigration().GetToServerId() != c.caller {
 		return denied("change a machine that is assigned elsewhere")
@@ -212,7 +212,7 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	switch {
 	case was.GetState() == checkpointRequested && c.runs(m):
 		if !sameConfiguration(is.GetMachine(), m) {
-			return denied("record a machine that differs from machine %s", was.GetMachineId())
+			return denied("save a checkpoint of a machine that differs from machine %s", was.GetMachineId())
 		}
 		next.State, next.ServerId, next.Epoch, next.Machine = checkpointTaking, c.caller, m.GetAssignment().GetEpoch(), is.GetMachine()
 		return nil

@@ -173,7 +173,7 @@ func (c call) state(ctx context.Context, fresh bool) (*catalog.State, error) {
 	}
 	if fresh || c.View.Behind() > maxViewLag {
 		if err := c.sync.do(ctx, c.View.Sync); err != nil {
-			return nil, fmt.Errorf("synchronise the voter's view: %w", err)
+			return nil, fmt.Errorf("synchronise the voter's view of the catalog: %w", err)
 		}
 	}
 	st := c.View.State()

@@ -23,7 +23,7 @@ func allow(ctx context.Context, view *catalog.View, state tls.ConnectionState) (
 		return id, nil
 	}
 	if err := view.Sync(ctx); err != nil {
-		return "", fmt.Errorf("sync view to check the peer's membership: %w", err)
+		return "", fmt.Errorf("sync the catalog view to check the peer's membership: %w", err)
 	}
 	return AllowServer(view.State(), state)
 }

@@ -170,7 +170,7 @@ func (i *Introducer) Seek(ctx context.Context) {
 				}
 				res, err := i.introduce(ctx, w.APIAddress(), w.ServerID)
 				if err != nil {
-					i.Log.Debug("introduction failed", "server", w.Name, "address", w.Address, "err", err)
+					i.Log.Debug("announcing this server's address to a peer failed", "server", w.Name, "address", w.Address, "err", err)
 				}
 				for _, other := range res.GetOthers() {
 					heard <- identity.EndpointFromProto(other)
@@ -200,7 +200,7 @@ func (i *Introducer) IntroduceToLostServers(ctx context.Context, view *catalog.V
 			}
 			calls.Go(func() error {
 				if _, err := i.introduce(ctx, identity.EndpointOf(s).APIAddress(), id); err != nil {
-					i.Log.Debug("introduction to lost server failed", "server", s.GetMeta().GetName(), "err", err)
+					i.Log.Debug("announcing this server's address to a lost server failed", "server", s.GetMeta().GetName(), "err", err)
 				}
 				return nil
 			})

@@ -63,7 +63,7 @@ func changeMembers(db *bbolt.DB, urls map[string]string, before func(appliedStat
 		return b.ForEach(func(key, value []byte) error {
 			m := &membership.Member{}
 			if err := json.Unmarshal(value, m); err != nil {
-				return fmt.Errorf("member %s: %w", key, err)
+				return fmt.Errorf("decode etcd member %s: %w", key, err)
 			}
 			if m.IsLearner {
 				at.members.Learners = append(at.members.Learners, uint64(m.ID))

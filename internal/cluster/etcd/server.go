@@ -147,7 +147,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 // watch detects that etcd has stopped, and periodically closes silent peer streams.
 func (s *Server) watch(log *slog.Logger) {
 	defer close(s.done)
-	errLog := loop.ErrorLog{Log: log, Message: "failed to close silent etcd peer streams"}
+	errLog := loop.ErrorLog{Log: log, Message: "failed to close unresponsive etcd peer streams"}
 	for {
 		select {
 		case <-time.After(backoff.UntilNextTick(streamCheckInterval)):

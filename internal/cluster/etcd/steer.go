@@ -109,7 +109,7 @@ func (r *steeredStream) redirect() error {
 		case err == nil:
 			return io.EOF
 		case !errors.Is(err, etcderrors.ErrLeaderChanged):
-			return status.Error(codes.Unavailable, "this voter has no leader")
+			return status.Error(codes.Unavailable, "this voter has no leader in etcd")
 		}
 	}
 }

@@ -41,7 +41,7 @@ func (d Dir) CommitStaged(staged Dir, now time.Time) (kept string, err error) {
 		return "", err
 	}
 	if err := os.Rename(string(staged), d.committedDir()); err != nil {
-		return "", fmt.Errorf("install new identity: %w", err)
+		return "", fmt.Errorf("install new server identity: %w", err)
 	}
 	if err := d.Sync(); err != nil {
 		return "", err
@@ -63,26 +63,26 @@ func (d Dir) ResumeStaged() error {
 		return d.removeCommitted()
 	}
 	if err != nil {
-		return fmt.Errorf("read staged identity: %w", err)
+		return fmt.Errorf("read staged server identity: %w", err)
 	}
 	if Exists(from.Path("cleared")) {
 		return d.installCommitted(from)
 	}
 	kept := Dir(d.Path(filepath.Base(string(name))))
 	if err := os.MkdirAll(string(kept), 0o700); err != nil {
-		return fmt.Errorf("back up old identity: %w", err)
+		return fmt.Errorf("back up old server identity: %w", err)
 	}
 	for _, part := range d.identityParts() {
 		if Exists(d.Path(part)) && !Exists(kept.Path(part)) {
 			if err := os.Rename(d.Path(part), kept.Path(part)); err != nil {
-				return fmt.Errorf("back up old identity: %w", err)
+				return fmt.Errorf("back up old server identity: %w", err)
 			}
 		}
 	}
 	// The "cleared" marker file records that no old file remains. The new files are moved only
 	// after it is written.
 	if err := errors.Join(kept.Sync(), d.Sync(), renameio.WriteFile(from.Path("cleared"), nil, 0o600)); err != nil {
-		return fmt.Errorf("back up old identity: %w", err)
+		return fmt.Errorf("back up old server identity: %w", err)
 	}
 	return d.installCommitted(from)
 }
@@ -91,7 +91,7 @@ func (d Dir) installCommitted(from Dir) error {
 	for _, part := range d.identityParts() {
 		if Exists(from.Path(part)) {
 			if err := os.Rename(from.Path(part), d.Path(part)); err != nil {
-				return fmt.Errorf("install new identity: %w", err)
+				return fmt.Errorf("install new server identity: %w", err)
 			}
 		}
 	}
@@ -101,14 +101,14 @@ func (d Dir) installCommitted(from Dir) error {
 	// Remove the "kept" file first, because it marks the replacement as unfinished and the rest of
 	// the removal may be interrupted.
 	if err := os.Remove(from.Path("kept")); err != nil {
-		return fmt.Errorf("install new identity: %w", err)
+		return fmt.Errorf("install new server identity: %w", err)
 	}
 	return errors.Join(from.Sync(), d.removeCommitted())
 }
 
 func (d Dir) removeCommitted() error {
 	if err := os.RemoveAll(d.committedDir()); err != nil {
-		return fmt.Errorf("install new identity: %w", err)
+		return fmt.Errorf("install new server identity: %w", err)
 	}
 	return nil
 }

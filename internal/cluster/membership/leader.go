@@ -240,7 +240,7 @@ func (l *voterLeader) recordVoters(ctx context.Context, st *catalog.State, membe
 			return nil
 		})
 		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
-			return fmt.Errorf("record voter role: %w", err)
+			return fmt.Errorf("save the server's voter role in the catalog: %w", err)
 		}
 	}
 	return nil

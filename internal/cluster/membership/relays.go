@@ -21,7 +21,7 @@ func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int)
 	if err != nil {
 		return err
 	}
-	errLog := loop.ErrorLog{Log: m.Log, Message: "failed to update relays; retrying"}
+	errLog := loop.ErrorLog{Log: m.Log, Message: "failed to update the list of catalog relay servers; retrying"}
 	l := m.newVoterLeader(p, view)
 	// Relays are trusted, so a confined server cannot be one.
 	l.ineligible = func(s *argonv1.Server) bool { return record.LacksRole(s, record.RoleVote) || s.GetMemberId() != 0 }

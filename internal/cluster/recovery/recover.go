@@ -138,7 +138,7 @@ func (r *Recovery) read(ctx context.Context) error {
 		r.Skipped = append(r.Skipped, err)
 	}
 	if r.State == nil {
-		return errors.Join(fmt.Errorf("directory %s contains no usable records: try another server, or run `argon cluster restore` with a backup", r.dir), errors.Join(r.Skipped...))
+		return errors.Join(fmt.Errorf("directory %s contains no usable records of the catalog: try another server, or run `argon cluster restore` with a backup", r.dir), errors.Join(r.Skipped...))
 	}
 	return nil
 }
@@ -244,10 +244,10 @@ func (r *Recovery) checkConflicts(s *argonv1.Server) error {
 			continue
 		}
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
-			return fmt.Errorf("the records contain another server named %s, to which this directory does not belong", s.GetMeta().GetName())
+			return fmt.Errorf("the catalog being recovered has another server named %s, to which this directory does not belong", s.GetMeta().GetName())
 		}
 		if err := admission.CheckConflicts(s, []*argonv1.Server{other}); err != nil {
-			return fmt.Errorf("the records contain server %s at %s: replace it with --name %s, or specify another --address", other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
+			return fmt.Errorf("the catalog being recovered already has server %s at %s: replace it with --name %s, or specify another --address", other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
 		}
 	}
 	return nil
@@ -335,7 +335,7 @@ func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *a
 
 // Losses describes the data that may be lost, one item per line.
 func (r *Recovery) Losses() []string {
-	lines := []string{"changes made after these records were saved; " + cmp.Or(lastEvent(r.LastEvent), "they contain no event that shows when that was")}
+	lines := []string{"changes made after this copy of the catalog was saved; " + cmp.Or(lastEvent(r.LastEvent), "it contains no event that shows when that was")}
 	if data, err := r.localAppData(); r.State.Cluster.GetAppEtcd() != nil && (data == "" || err != nil) {
 		lines = append(lines, "app data stored in the cluster: keys, queues and jobs")
 	}
@@ -343,8 +343,7 @@ func (r *Recovery) Losses() []string {
 		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+"backup does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
-		lines = append(lines, "writes that a replica missed after these records: it still counts as in sync, and may overwrite newer replicas. "+
-			`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
+		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: it still counts as in sync, and may overwrite newer replicas. "+`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
 	}
 	if r.id == nil {
 		return append(lines, "data that exists only on servers that do not return")
@@ -365,7 +364,7 @@ func lastEvent(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
-	return "their last event was at " + t.UTC().Format(time.RFC3339)
+	return "its last event was at " + t.UTC().Format(time.RFC3339)
 }
 
 // volumesWithoutLocalReplica returns the names of the volumes that have no in-sync replica on this

@@ -33,7 +33,7 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	target := ops.Resource{Kind: req.GetKind(), Name: req.GetName()}
 	i := slices.IndexFunc(removals, func(r *argonv1.PruneStep) bool { return keyOf(r.GetResource()) == target.String() })
 	if i < 0 {
-		return nil, ops.Errorf(ops.ReasonConflict, "prune %s: it does not match the selector, is in a document, or is in use", target)
+		return nil, ops.Errorf(ops.ReasonConflict, "prune %s: refused because it does not match the selector, is in a document, or is in use", target)
 	}
 	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
 		req.Revision = removals[i].GetRevision()
@@ -86,7 +86,7 @@ func (p *State) planPrune(desired []*Document, selector map[string]string) (remo
 	}
 	for _, r := range removals {
 		if i := slices.IndexFunc(r.GetVolumes(), func(v string) bool { return declared["volume "+v] }); i >= 0 {
-			return nil, nil, ops.Errorf(ops.ReasonInUse, "pruning %s would destroy volume %s, which is in a document", keyOf(r.GetResource()), r.GetVolumes()[i])
+			return nil, nil, ops.Errorf(ops.ReasonInUse, "pruning %s would destroy volume %s, which is in a document that is being applied", keyOf(r.GetResource()), r.GetVolumes()[i])
 		}
 		if err := p.checkUnprotected(r); err != nil {
 			return nil, nil, err

@@ -77,7 +77,7 @@ func Parse(files []*argonv1.ManifestFile) (list []*Document, err error) {
 		list, err, names = append(list, more...), errors.Join(err, failed), append(names, f.GetName())
 	}
 	if err = errors.Join(err, Sort(list)); err == nil && len(list) == 0 {
-		err = fmt.Errorf("no documents in %s", cmp.Or(strings.Join(names, ", "), "the request"))
+		err = fmt.Errorf("no documents in %s: define at least one resource", cmp.Or(strings.Join(names, ", "), "the request"))
 	}
 	return list, err
 }
@@ -223,7 +223,7 @@ func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep
 	}
 	selected := slices.DeleteFunc(slices.Clone(desired), func(d *Document) bool { return len(approved) > 0 && byKey[d.String()] == nil })
 	if len(selected) < len(byKey) {
-		return nil, ops.Invalidf("a step refers to a resource that is not in the files")
+		return nil, ops.Invalidf("a step refers to a resource that is not in the files being applied")
 	}
 	steps, err := p.plan(selected, desired)
 	if err != nil {

@@ -90,11 +90,11 @@ func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err erro
 	failed := workload.FailedDrainMigration(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
 	case record.IsContainer(m):
-		return "", errors.New("it is an app instance")
+		return "", errors.New("it is an app instance, which cannot be live-migrated")
 	case !record.Running(m):
 		return "", errors.New("it is not running")
 	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return "", errors.New("it uses NVMe disks")
+		return "", errors.New("it uses NVMe disks, which prevent live migration")
 	case failed != nil && placement.Alive(p.st, failed.GetToServerId()):
 		return "", fmt.Errorf("live migration failed: %s", failed.GetFailure())
 	}

@@ -197,7 +197,7 @@ func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 		case len(set) == 0:
 			return fmt.Sprintf("volume %s has no in-sync replica: see `argon volume show %s`", name, name)
 		case len(away) == len(set):
-			return fmt.Sprintf("volume %s is in sync only on %s: start that server", name, strings.Join(away, ", "))
+			return fmt.Sprintf("volume %s is in sync only on %s, which is down: start that server", name, strings.Join(away, ", "))
 		}
 	}
 	return ""

@@ -193,7 +193,7 @@ func (p *Planner) replace(v *argonv1.Volume) []*argonv1.Event {
 			case p.badDisk(given[i]):
 				severity, why = argonv1.Severity_SEVERITY_WARNING, "has a failed disk"
 			case !p.evacuated(from):
-				why = "may not store it on disk " + record.DiskOf(given[i])
+				why = "may not store this volume on disk " + record.DiskOf(given[i])
 			}
 			message = fmt.Sprintf("server %s %s; %s", p.name(from), why, message)
 		}

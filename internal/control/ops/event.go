@@ -16,6 +16,6 @@ func (p *Parts) RecordEvent(ctx context.Context, severity argonv1.Severity, kind
 		ServerId: p.ServerID, Reason: reason, Message: message,
 	})
 	if err != nil {
-		p.Log.Warn("failed to record event", "event", reason, "err", err)
+		p.Log.Warn("failed to append an event to the event log", "event", reason, "err", err)
 	}
 }

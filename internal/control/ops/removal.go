@@ -21,7 +21,7 @@ func CheckUnprotected(kind string, meta *argonv1.Meta) error {
 	if !meta.GetDeletionProtection() {
 		return nil
 	}
-	return Errorf(ReasonProtected, "%s has deletion protection", Resource{kind, meta.GetName()})
+	return Errorf(ReasonProtected, "%s has deletion protection: turn the protection off first", Resource{kind, meta.GetName()})
 }
 
 // SetProtection changes a record's deletion protection, unless protect is nil.

@@ -90,7 +90,7 @@ func (s Scope) Has(ref ObjectRef) bool {
 }
 
 func (s Scope) ErrNotAssigned(ref ObjectRef) error {
-	return Errorf(ReasonNotAllowed, "%s %.130q is not assigned to server %s, which never votes: run the command on %s",
+	return Errorf(ReasonNotAllowed, "%s %.130q is not assigned to server %s, which never votes and can access only its own objects: run the command on %s",
 		ref.Kind, ref.Key, ServerName(s.State, s.ConfinedTo), VoterNames(s.State))
 }
 

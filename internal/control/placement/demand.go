@@ -315,7 +315,7 @@ func pinningVolume(st *catalog.State, volumeIDs []string) (*argonv1.Volume, erro
 		switch home := driver.Home(v); {
 		case home == "" || home == driver.Home(to):
 		case to != nil:
-			return nil, fmt.Errorf("local volumes %s and %s are on different servers", to.GetMeta().GetName(), v.GetMeta().GetName())
+			return nil, fmt.Errorf("local volumes %s and %s are on different servers, so no server can access both", to.GetMeta().GetName(), v.GetMeta().GetName())
 		default:
 			to = v
 		}

@@ -282,7 +282,7 @@ func (want Replicas) missing(open []*candidate, found int) error {
 	total := len(want.Stay) + want.Count
 	switch {
 	case want.OnlyNear && len(open) == 0:
-		return errors.New("no live server has the volume's base")
+		return errors.New("no live server has the volume's base image or snapshot")
 	case len(open) == 0 && len(want.Stay) == 0:
 		return errors.New("no live server can store volumes")
 	case len(open) < want.Count:

@@ -174,7 +174,7 @@ func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 // Start implements proc.Runner. It returns ErrDeadline if no guest may run.
 func (c *Client) Start(ctx context.Context, p proc.Process) (pid int, err error) {
 	if len(p.Files)+len(p.Namespaces) > 0 && !c.Supports("parts") {
-		return 0, fmt.Errorf("guest %s: files and namespaces: %w", p.ID, ErrUnsupported)
+		return 0, fmt.Errorf("guest %s: cannot pass files or namespaces to the guest: %w", p.ID, ErrUnsupported)
 	}
 	// Track the guest before starting it, or its exit notification could arrive first.
 	gone := c.track(p.ID)

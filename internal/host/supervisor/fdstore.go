@@ -78,7 +78,7 @@ func duplicate(f *os.File) (*os.File, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("duplicate file descriptor: %w", err)
+		return nil, fmt.Errorf("dup file descriptor: %w", err)
 	}
 	return os.NewFile(uintptr(fd), f.Name()), nil
 }
@@ -139,7 +139,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	r.files = append(r.files, m.Files...)
 	switch {
 	case len(m.Files) > 0 && len(r.files) > maxPendingFiles:
-		err = fmt.Errorf("received %d file descriptors without a keep request", len(r.files))
+		err = fmt.Errorf("received %d file descriptors without a keep request for the fd store", len(r.files))
 	case errors.Is(err, io.EOF):
 		err = io.EOF // io.Reader requires an unwrapped EOF.
 	}
@@ -149,7 +149,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 // next dequeues the oldest received descriptor.
 func (r *fileReader) next() (*os.File, error) {
 	if len(r.files) == 0 {
-		return nil, errors.New("keep request without a file descriptor")
+		return nil, errors.New("keep request for the fd store has no file descriptor")
 	}
 	f := r.files[0]
 	r.files = r.files[1:]

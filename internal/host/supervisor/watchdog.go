@@ -63,10 +63,10 @@ func (w *watchdog) run(ended <-chan struct{}, safe func() bool, log *slog.Logger
 		ok := safe()
 		if ok {
 			if _, err := w.file.Write([]byte{0}); err != nil {
-				log.Error("failed to feed watchdog", "err", err)
+				log.Error("failed to feed the hardware watchdog", "err", err)
 			}
 		} else if fed {
-			log.Error("guest is running without a lease; no longer feeding the watchdog")
+			log.Error("guest is running without a lease; no longer feeding the watchdog, which will reset this server")
 		}
 		fed = ok
 		select {

@@ -78,7 +78,7 @@ func (s *Sink) submit() error {
 		return s.err
 	}
 	if s.off+n > s.dev.Size() {
-		s.err = fmt.Errorf("volume of %d bytes is too small: %w", s.dev.Size(), volume.ErrNoSpace)
+		s.err = fmt.Errorf("checkpoint memory volume of %d bytes is too small: %w", s.dev.Size(), volume.ErrNoSpace)
 		return s.err
 	}
 	s.start(&volume.Request{Op: volume.OpWrite, Off: s.off, Len: n, Data: s.buf})

@@ -195,7 +195,7 @@ func Check(m *argonv1.Model) error {
 		return fmt.Errorf("%w %q", ErrUnknownProfile, m.GetProfile())
 	}
 	if SecureBoot(m) && Resolve(m).GetChipset() != q35 {
-		return errors.New("chipset q35 is required to protect the Secure Boot keys: use chipset q35")
+		return errors.New("chipset q35 is required to protect the Secure Boot keys: use chipset q35 or turn Secure Boot off")
 	}
 	if Iothreads(m) && Plain(m) {
 		return errors.New("iothreads require the virtio disk bus: use --disk-bus virtio or --iothreads off")

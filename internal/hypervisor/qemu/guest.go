@@ -101,7 +101,7 @@ func (g *guest) passFD(ctx context.Context, f *os.File, name string) error {
 	return nil
 }
 
-var errGone = errors.New("guest is gone")
+var errGone = errors.New("guest process has exited")
 
 // monitor returns the QMP connection, reconnecting if it broke while the guest is still running. If
 // QEMU hangs, reconnecting blocks until ctx is done. Concurrent callers are bounded by their own

@@ -21,7 +21,7 @@ const exclusiveWeight = math.MaxInt32
 // withRunState calls f while holding the given weight of guest.runState.
 func (g *guest) withRunState(ctx context.Context, weight int64, f func() error) error {
 	if err := g.runState.Acquire(ctx, weight); err != nil {
-		return fmt.Errorf("guest %s: wait for monitor: %w", g.id, err)
+		return fmt.Errorf("guest %s: wait for the QEMU monitor: %w", g.id, err)
 	}
 	defer g.runState.Release(weight)
 	return f()

@@ -186,7 +186,7 @@ func (g *guest) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, e
 	g.spool = nil
 	g.mu.Unlock()
 	if spool == nil {
-		return saved, fmt.Errorf("guest %s: save was not prepared", g.id)
+		return saved, fmt.Errorf("guest %s: cannot save memory: the save was not prepared", g.id)
 	}
 	memory := &spoolReader{ctx: ctx, guest: g, file: spool}
 	if err := g.save(ctx, memory, keepRunning); err != nil {

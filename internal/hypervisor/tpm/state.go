@@ -52,7 +52,7 @@ func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 	// been written, the volume is therefore corrupt. Starting with a new TPM would silently lose
 	// the keys.
 	if count == 0 && !bytes.Equal(all[:stateAt], make([]byte, stateAt)) {
-		return nil, 0, fmt.Errorf("%w: volume is damaged: roll the machine back to a snapshot", errInvalidState)
+		return nil, 0, fmt.Errorf("%w: the TPM state volume is damaged: roll the machine back to a snapshot", errInvalidState)
 	}
 	return state, count, nil
 }

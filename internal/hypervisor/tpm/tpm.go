@@ -74,7 +74,7 @@ func Main(args []string) error {
 	}
 	fd, err := unix.Dup(int(ours.Fd())) // the duplicate is not close-on-exec
 	if err != nil {
-		return fmt.Errorf("duplicate TPM descriptor: %w", err)
+		return fmt.Errorf("dup TPM file descriptor: %w", err)
 	}
 	command := args[1:]
 	for i := range command {

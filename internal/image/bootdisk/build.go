@@ -59,7 +59,7 @@ func Build(ctx context.Context, disk *os.File, c Contents) error {
 	}
 	start, err := writeLinux(disk, l, ramdisk, size)
 	if err != nil {
-		return fmt.Errorf("write disk: %w", err)
+		return fmt.Errorf("write boot disk: %w", err)
 	}
 	return mkfsExt4(ctx, disk.Name(), size, "-d", c.Tree, "-E", fmt.Sprintf("%s,offset=%d", lazyInitOptions, start))
 }

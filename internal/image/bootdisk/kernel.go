@@ -89,7 +89,7 @@ func parseLinux(file []byte) (linux, error) {
 	const page = 4096
 	free := (le.Uint64(file[prefAddressAt:]) + uint64(le.Uint32(file[initSizeAt:])) + page - 1) / page * page
 	if free > 1<<30 {
-		return linux{}, fmt.Errorf("kernel requires %d bytes of memory to start", free)
+		return linux{}, fmt.Errorf("kernel requires too much memory to start (%d bytes)", free)
 	}
 	l.free = uint32(free)
 	return l, nil

@@ -114,7 +114,7 @@ func formatDisk(device, kind string, initramfs *os.Root) error {
 	dir := path.Join(initconfig.EmptyFilesystems, kind)
 	packs, err := fs.ReadDir(initramfs.FS(), dir)
 	if err != nil {
-		return fmt.Errorf("the server that built this machine's image had no mkfs.%s: %w", kind, err)
+		return fmt.Errorf("cannot format the volume: the server that built this machine's image had no mkfs.%s: %w", kind, err)
 	}
 	best, name := int64(0), ""
 	for _, p := range packs {

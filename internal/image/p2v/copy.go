@@ -57,7 +57,7 @@ func (h Host) Copy(ctx context.Context, disk string, info HostInfo, to Target, p
 	began := time.Now()
 	differ, err := h.compare(ctx, disk, info, to, progress)
 	if err != nil {
-		return Pass{}, fmt.Errorf("compare %s: %w; %s", disk, err, retryHint)
+		return Pass{}, fmt.Errorf("compare %s with the volume: %w; %s", disk, err, retryHint)
 	}
 	p := Pass{Size: info.Size, Compared: time.Since(began)}
 	for _, n := range differ {

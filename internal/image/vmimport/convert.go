@@ -23,7 +23,7 @@ type Converter func(*argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertM
 // server. Every error means that the request is invalid.
 func Convert(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
 	if len(req.GetDefinition()) > MaxDefinition {
-		return nil, fmt.Errorf("the definition is larger than %d bytes", MaxDefinition)
+		return nil, fmt.Errorf("the machine definition is larger than %d bytes", MaxDefinition)
 	}
 	m := newMachine()
 	disks, err := m.parse(req)
@@ -43,7 +43,7 @@ func Convert(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMach
 	return res, nil
 }
 
-var errTooManyDevices = fmt.Errorf("the definition has more than %d disks or NICs", maxDevices)
+var errTooManyDevices = fmt.Errorf("the machine definition has more than %d disks or NICs", maxDevices)
 
 type definedDisk = argonv1.ConvertMachineDefinitionResponse_Disk
 

@@ -63,7 +63,7 @@ func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain
 			return nil, err
 		}
 		if base := disk.GetBackingSource(); base != "" && d.SelfContained() {
-			return nil, fmt.Errorf("only %s records that %s has the backing file %.200q: record it in the image with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
+			return nil, fmt.Errorf("only %s records that %s has the backing file %.200q, which is missing from the image header: record it in the image with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)
 	}

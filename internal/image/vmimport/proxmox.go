@@ -121,7 +121,7 @@ func proxmoxDisks(text string, given []string) ([]string, error) {
 	}
 	switch {
 	case len(disks) == 0:
-		return nil, errors.New("the definition has no disk")
+		return nil, errors.New("the machine definition has no disk")
 	case len(disks) > maxDevices:
 		return nil, errTooManyDevices
 	}

@@ -270,7 +270,7 @@ func (f *Fabric) lockHost() error {
 		return errors.New("cannot create networks: another argon on the same host manages them")
 	}
 	if err != nil {
-		return fmt.Errorf("lock host networking: %w", err)
+		return fmt.Errorf("acquire the lock on host networking: %w", err)
 	}
 	handle, err := netlink.NewHandle(syscall.NETLINK_ROUTE)
 	if err != nil {
@@ -332,7 +332,7 @@ func (f *Fabric) attach(networkID string, open func() error) error {
 		return err
 	}
 	if err := open(); err != nil {
-		return fmt.Errorf("create interface device in network %s: %w", networks[i].Name, err)
+		return fmt.Errorf("create the guest's network device in network %s: %w", networks[i].Name, err)
 	}
 	// Attach the new device.
 	if err := f.kernel.reconcile(networks).forNetwork(networkID); err != nil {

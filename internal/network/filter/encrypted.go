@@ -60,7 +60,7 @@ func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (exprs, e
 		elements = append(elements, nftables.SetElement{Key: p.Inner.AsSlice()})
 	}
 	if err := addSet(c, peers, elements); err != nil {
-		return nil, fmt.Errorf("add the peers of network %s: %w", n.Name, err)
+		return nil, fmt.Errorf("add the peer servers of network %s to an nftables set: %w", n.Name, err)
 	}
 	inNetwork := exprs{vni.load(1), equals(binary.BigEndian.AppendUint32(nil, n.Number)[1:])}
 	return join(inNetwork, family(nftables.TableFamilyIPv6), addressInSet(peers, source6.at, source6.size)), nil

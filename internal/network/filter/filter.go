@@ -41,7 +41,7 @@ const (
 func Apply(networks []layout.Network) error {
 	c, err := nftables.New(nftables.WithSockOptions(largeBuffers))
 	if err != nil {
-		return fmt.Errorf("filter: %w", err)
+		return fmt.Errorf("filter: open nftables connection: %w", err)
 	}
 	if len(networks) == 0 && !hasTables(c) {
 		return nil // There is nothing to remove, and this host may not even support nftables.
@@ -54,7 +54,7 @@ func Apply(networks []layout.Network) error {
 		removeConntrackLimit(c)
 	}
 	if err := firewall(c, networks); err != nil {
-		return fmt.Errorf("filter: %w", err)
+		return fmt.Errorf("filter: build firewall rules: %w", err)
 	}
 	if len(networks) > 0 {
 		err := errors.Join(
@@ -64,14 +64,14 @@ func Apply(networks []layout.Network) error {
 			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
 			forwardingRules(c, table[nftables.TableFamilyIPv4], networks))
 		if err != nil {
-			return fmt.Errorf("filter: %w", err)
+			return fmt.Errorf("filter: build nftables rules: %w", err)
 		}
 		dropForgedFrames(c, table[nftables.TableFamilyBridge])
 		protectHost(c, table[nftables.TableFamilyIPv4], networks)
 		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // Add IPv6 rules only when needed, because this host may have IPv6 disabled.
 			protectHost(c, table[nftables.TableFamilyIPv6], networks)
 			if err := forwardingRules(c, table[nftables.TableFamilyIPv6], networks); err != nil {
-				return fmt.Errorf("filter: %w", err)
+				return fmt.Errorf("filter: build IPv6 forwarding rules: %w", err)
 			}
 		}
 	}

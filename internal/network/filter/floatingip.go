@@ -48,7 +48,7 @@ func (a *FloatingIPs) Apply(networks []layout.Network) error {
 	}
 	c, err := nftables.New()
 	if err != nil {
-		return fmt.Errorf("floating IPs: %w", err)
+		return fmt.Errorf("floating IPs: open nftables connection: %w", err)
 	}
 	table := map[nftables.TableFamily]*nftables.Table{}
 	for _, family := range floatingIPFamilies {
@@ -65,7 +65,7 @@ func (a *FloatingIPs) Apply(networks []layout.Network) error {
 			addNATChains(c, table[nftables.TableFamilyIPv4], ipv4, networks),
 			addNATChains(c, table[nftables.TableFamilyIPv6], ipv6, networks))
 		if err != nil {
-			return fmt.Errorf("floating IPs: %w", err)
+			return fmt.Errorf("floating IPs: build nftables rules: %w", err)
 		}
 	}
 	if err := c.Flush(); err != nil {
@@ -132,7 +132,7 @@ func (a *FloatingIPs) setExpiry(until time.Duration, moves func(old time.Duratio
 func (a *FloatingIPs) syncLease() error {
 	c, err := nftables.New()
 	if err != nil {
-		return fmt.Errorf("floating IPs: %w", err)
+		return fmt.Errorf("floating IPs: open nftables connection: %w", err)
 	}
 	set := leaseSet(&nftables.Table{Family: nftables.TableFamilyBridge, Name: floatingIPTable})
 	// Not all kernels update the timeout of an existing element, and deleting a missing element

@@ -47,7 +47,7 @@ func (k kernel) read() (h Host, err error) {
 		h.BridgeExists, h.Joined = true, nic.Attrs().MasterIndex == bridge.Attrs().Index
 	}
 	if master := nic.Attrs().MasterIndex; master != 0 && !h.Joined {
-		return h, errors.New("NIC is a port of another device; specify that device instead")
+		return h, errors.New("NIC is a port of another device, such as a bridge or bond; specify that device instead")
 	}
 	for place, l := range links {
 		if h.Configs[place], err = k.config(l); err != nil {
@@ -81,7 +81,7 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 		}
 		for _, r := range routes {
 			if slices.ContainsFunc(r.MultiPath, func(n *netlink.NexthopInfo) bool { return n.LinkIndex == l.Attrs().Index }) {
-				return c, fmt.Errorf("cannot move multipath route to %s", r.Dst)
+				return c, fmt.Errorf("cannot move multipath route to %s from the NIC onto a bridge", r.Dst)
 			}
 			if r.LinkIndex == l.Attrs().Index && r.Table != unix.RT_TABLE_LOCAL && r.Protocol != unix.RTPROT_KERNEL {
 				c.Routes = append(c.Routes, r)

@@ -87,7 +87,7 @@ func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
 		d.markUnmounted()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("record mount state of %s: %w", d.path, err)
+		return nil, fmt.Errorf("save the mount state of %s: %w", d.path, err)
 	}
 	d.identify(device)
 	return d, nil

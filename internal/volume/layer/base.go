@@ -7,7 +7,7 @@ import (
 )
 
 // ErrBase indicates that a replica's base is unreadable. The replica's own data is intact.
-var ErrBase = errors.New("base is unreadable")
+var ErrBase = errors.New("the volume's base image or snapshot is unreadable")
 
 // Base is the immutable initial content of a replica. It is safe for concurrent use.
 type Base interface {

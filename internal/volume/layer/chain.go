@@ -90,7 +90,7 @@ func (c *chain) freeSlot() (uint8, error) {
 			return uint8(s), nil
 		}
 	}
-	return 0, fmt.Errorf("layer limit reached (%d layers)", len(c.slots))
+	return 0, fmt.Errorf("snapshot layer limit reached (%d layers)", len(c.slots))
 }
 
 func (c *chain) slot(block int64) uint8 {

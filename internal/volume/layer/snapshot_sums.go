@@ -90,7 +90,7 @@ func (f *Files) recordSnapshot(e Entry, region int, s sumRecord) error {
 		err = writeSum(file, region, s)
 	}
 	if err != nil && !IsFull(err) {
-		return fmt.Errorf("replica %s: record checksum of snapshot %d: %w", f.dir, e.Snapshot, err)
+		return fmt.Errorf("replica %s: save the checksum of snapshot %d: %w", f.dir, e.Snapshot, err)
 	}
 	return nil
 }
@@ -227,7 +227,7 @@ func (f *Files) Repair(v *View, off int64, p []byte) error {
 			case err != nil:
 				return err
 			case differs && l == nil:
-				return fmt.Errorf("data at offset %d belongs to the base, which must be repaired: %w", s.from, volume.ErrDamaged)
+				return fmt.Errorf("data at offset %d belongs to the base image or snapshot, which must be repaired: %w", s.from, volume.ErrDamaged)
 			case differs:
 				written[l] = true
 				if err := putThin(l.data, s.from, p[s.from-off:s.to-off]); err != nil {

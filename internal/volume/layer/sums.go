@@ -114,7 +114,7 @@ func (f *Files) recordSum(region int, actual sumRecord) error {
 		err = writeSum(file, region, actual)
 	}
 	if err != nil && !IsFull(err) {
-		return fmt.Errorf("replica %s: record checksum: %w", f.dir, err)
+		return fmt.Errorf("replica %s: save checksum: %w", f.dir, err)
 	}
 	return nil
 }

@@ -109,7 +109,7 @@ func (t *table) scan(first int, upTo uint64, found func(page int, state pairStat
 	for page := first; page < len(t.seqs); page++ {
 		at, _, ok, err := t.file.NextData(int64(page) * pairSize)
 		if err != nil {
-			return 0, fmt.Errorf("seek to table page: %w", err)
+			return 0, fmt.Errorf("seek to layer table page: %w", err)
 		}
 		if page = int(at / pairSize); !ok || page >= len(t.seqs) {
 			break
@@ -130,7 +130,7 @@ func (t *table) scan(first int, upTo uint64, found func(page int, state pairStat
 func (t *table) page(page int, upTo uint64) (rows []row, state pairState, err error) {
 	pair := make([]byte, pairSize)
 	if _, err := t.file.ReadAt(pair, int64(page)*pairSize); err != nil {
-		return nil, state, fmt.Errorf("read table page %d: %w", page, err)
+		return nil, state, fmt.Errorf("read layer table page %d: %w", page, err)
 	}
 	rows = make([]row, t.perPage())
 	if t.old {
@@ -334,7 +334,7 @@ func (t *table) writePage(page int, rows []row, seq sequence) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("write table page %d: %w", page, err)
+		return fmt.Errorf("write layer table page %d: %w", page, err)
 	}
 	return nil
 }
@@ -345,7 +345,7 @@ func (t *table) resize(regions int) error {
 	defer t.pages.Unlock()
 	pages := t.pageCount(regions)
 	if err := t.file.Truncate(int64(pages) * pairSize); err != nil {
-		return fmt.Errorf("extend table: %w", err)
+		return fmt.Errorf("extend layer table: %w", err)
 	}
 	if err := syncFile(t.file, "table"); err != nil {
 		return err

@@ -26,7 +26,7 @@ const (
 var retryPauses = backoff.Exponential{Initial: 100 * time.Millisecond, Max: time.Second}
 
 // errAbandoned is the error of an attachment that ended uncleanly.
-var errAbandoned = errors.New("attachment was abandoned")
+var errAbandoned = errors.New("volume attachment was abandoned without a clean detach")
 
 // attachment implements volume.Attachment. Overlapping requests may execute in any order, as on any
 // disk, because there is no other replica that must see the same order.

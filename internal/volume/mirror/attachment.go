@@ -104,7 +104,7 @@ const tick = 100 * time.Millisecond
 var proposeBackoff = backoff.Exponential{Initial: tick, Max: 2 * time.Second}
 
 // ErrAbandoned is the error of an attachment that ended uncleanly.
-var ErrAbandoned = errors.New("attachment was abandoned")
+var ErrAbandoned = errors.New("volume attachment was abandoned without a clean detach")
 
 // Attachment is a volume attached to this server. It is a volume.Device whose requests block while
 // too few replicas are reachable, and fail only after the attachment has ended. It is safe for

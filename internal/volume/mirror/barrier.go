@@ -141,5 +141,5 @@ func (m *Barrier) leave(name string, g *barrierState, size int) error {
 		delete(m.groups, name)
 		g.notify()
 	}
-	return fmt.Errorf("only %d of %d volumes paused in time", present, size)
+	return fmt.Errorf("only %d of %d volumes paused in time for the group snapshot", present, size)
 }

@@ -362,7 +362,7 @@ func (l *replicaConn) readOne(buf []byte) error {
 func (l *replicaConn) payload(h wire.Header, m *Message) (info wire.Info, status, err error) {
 	if h.Status == wire.OK && m.Verb.Reads() {
 		if int(h.Payload) != len(m.Data) {
-			return info, nil, fmt.Errorf("got %d bytes, requested %d: %w", h.Payload, len(m.Data), wire.ErrFrame)
+			return info, nil, fmt.Errorf("replica read: got %d bytes, requested %d: %w", h.Payload, len(m.Data), wire.ErrFrame)
 		}
 		_, err = io.ReadFull(l.in, m.Data)
 		return info, nil, err

@@ -69,10 +69,10 @@ const (
 )
 
 // ErrDamaged means that bytes of the stream were changed, removed or added.
-var ErrDamaged = errors.New("stream is damaged")
+var ErrDamaged = errors.New("snapshot stream is damaged")
 
 // ErrUnknown means that the stream uses features of a newer version of argon.
-var ErrUnknown = errors.New("stream requires a newer version of argon")
+var ErrUnknown = errors.New("snapshot stream requires a newer version of argon")
 
 var table = crc32.MakeTable(crc32.Castagnoli)
 

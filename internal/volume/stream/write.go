@@ -25,7 +25,7 @@ type Writer struct {
 // NewWriter writes the header to w and returns a Writer for the records.
 func NewWriter(w io.Writer, h Header) (*Writer, error) {
 	if err := h.check(); err != nil {
-		return nil, fmt.Errorf("stream: %w", err)
+		return nil, fmt.Errorf("write snapshot stream: %w", err)
 	}
 	s := &Writer{w: w, sum: sha256.New(), size: h.Size, whole: h.Whole()}
 	s.write(h.marshal())
@@ -38,7 +38,7 @@ func (s *Writer) write(b []byte) {
 	}
 	s.sum.Write(b)
 	if _, err := s.w.Write(b); err != nil {
-		s.err = fmt.Errorf("stream: %w", err)
+		s.err = fmt.Errorf("write snapshot stream: %w", err)
 	}
 }
 

@@ -198,7 +198,7 @@ func ParseGreeting(b []byte) (g Greeting, err error) {
 		return g, err
 	}
 	if len(b) != 12 {
-		return g, fmt.Errorf("parse hello: %w", ErrFrame)
+		return g, fmt.Errorf("parse replica protocol hello: %w", ErrFrame)
 	}
 	g.ReplicaID = binary.LittleEndian.Uint32(b)
 	g.Epoch = binary.LittleEndian.Uint64(b[4:])
@@ -207,7 +207,7 @@ func ParseGreeting(b []byte) (g Greeting, err error) {
 
 func cutText(b []byte) (string, []byte, error) {
 	if len(b) == 0 || len(b) < 1+int(b[0]) {
-		return "", nil, fmt.Errorf("parse hello: %w", ErrFrame)
+		return "", nil, fmt.Errorf("parse replica protocol hello: %w", ErrFrame)
 	}
 	end := 1 + int(b[0])
 	return string(b[1:end]), b[end:], nil
@@ -228,7 +228,7 @@ func (i Info) Marshal() []byte {
 // ParseInfo decodes an Info payload.
 func ParseInfo(b []byte) (Info, error) {
 	if len(b) != infoSize || b[9] > 1 || Health(b[8]) < Good || Health(b[8]) > Failed {
-		return Info{}, fmt.Errorf("parse info: %w", ErrFrame)
+		return Info{}, fmt.Errorf("parse replica info message: %w", ErrFrame)
 	}
 	return Info{Incarnation: binary.LittleEndian.Uint64(b), Health: Health(b[8]), Emptied: b[9] == 1}, nil
 }

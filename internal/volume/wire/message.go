@@ -111,7 +111,7 @@ var ErrSessionOver = errors.New("replica session has ended")
 // SealedError rejects a primary because the replica has seen a higher epoch (I4).
 type SealedError struct{ Epoch uint64 }
 
-func (e *SealedError) Error() string { return fmt.Sprintf("sealed in epoch %d", e.Epoch) }
+func (e *SealedError) Error() string { return fmt.Sprintf("replica is sealed in epoch %d", e.Epoch) }
 
 // Status is the outcome of a request.
 type Status uint16

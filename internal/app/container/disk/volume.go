@@ -60,7 +60,7 @@ func sizeOf(ctx context.Context, socket string, least int64) (int64, error) {
 	}
 	c.Abort()
 	if c.Size < least {
-		return 0, fmt.Errorf("volume has %d bytes, want at least %d", c.Size, least)
+		return 0, fmt.Errorf("volume has not grown yet: it has %d bytes, want at least %d", c.Size, least)
 	}
 	return c.Size, nil
 }

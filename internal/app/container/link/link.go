@@ -111,7 +111,7 @@ func (l Conn) Receive(v any) ([]*os.File, error) {
 	switch {
 	case err != nil:
 	case m.Truncated:
-		err = errors.New("a message is too long")
+		err = errors.New("message between container helper processes is too long")
 	default:
 		err = json.Unmarshal(data[:m.N], v)
 	}

@@ -95,7 +95,7 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	}
 	if hidden, ok := strings.CutPrefix(base, whiteoutPrefix); ok {
 		if hidden == "" || hidden == "." || hidden == ".." {
-			return errors.New("invalid whiteout")
+			return errors.New("invalid whiteout file in image layer")
 		}
 		if at := path.Join(dir, hidden); !u.created[at] {
 			return u.remove(at)

@@ -95,7 +95,7 @@ func readArchived(file, name string) ([]byte, error) {
 		h, err := r.Next()
 		switch {
 		case err != nil:
-			return nil, fmt.Errorf("find %.200s: %w", name, err)
+			return nil, fmt.Errorf("find %.200s in the image archive: %w", name, err)
 		case path.Clean(h.Name) != path.Clean(name):
 		case h.Typeflag != tar.TypeReg:
 			return nil, fmt.Errorf("%.200s is not a regular file", name)

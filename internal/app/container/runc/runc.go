@@ -124,7 +124,7 @@ func (r *Runner) runTerminal(args ...string) (_ *os.Process, terminal *os.File, 
 		terminal, err = receiveTerminal(conn)
 	}
 	if err != nil {
-		return nil, nil, errors.Join(fmt.Errorf("receive terminal: %w", err), one.Kill())
+		return nil, nil, errors.Join(fmt.Errorf("receive terminal from runc: %w", err), one.Kill())
 	}
 	return one, terminal, nil
 }
@@ -137,7 +137,7 @@ func receiveTerminal(conn *net.UnixConn) (*os.File, error) {
 	}
 	if len(m.Files) != 1 {
 		link.CloseAll(m.Files)
-		return nil, fmt.Errorf("%d files came", len(m.Files))
+		return nil, fmt.Errorf("received %d file descriptors, want 1", len(m.Files))
 	}
 	return m.Files[0], nil
 }

@@ -216,5 +216,5 @@ func (m *mounts) grow(g container.GrowRequest) error {
 			return d.Grow(g.Bytes)
 		}
 	}
-	return fmt.Errorf("no volume is mounted from %s", g.Volume)
+	return fmt.Errorf("cannot grow volume: no volume is mounted from %s", g.Volume)
 }

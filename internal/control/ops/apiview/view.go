@@ -163,13 +163,13 @@ func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHe
 	case set == 0 && v.GetEpoch() == 0:
 		return beingCreated, creatingAdvice(st, v, making)
 	case set == 0:
-		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one", name)
+		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one and loses the writes that it missed", name)
 	case alive == 0 && len(bad) > 0:
 		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
 	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
 		return unavailable, "in sync only on a server that was removed: add its disk to another server with `argon disk add`, or remove the volume"
 	case alive == 0:
-		return unavailable, fmt.Sprintf("in sync only on %s: start that server", strings.Join(away, ", "))
+		return unavailable, fmt.Sprintf("in sync only on %s, which is down: start that server", strings.Join(away, ", "))
 	case alive >= wanted:
 		return healthy, cmp.Or(scrubAdvice(v), placeAdvice(st, v))
 	case len(bad) > 0 && len(behind)+len(making) == 0:
@@ -315,7 +315,7 @@ func Warnings(st *catalog.State) []string {
 		if health, advice := VolumeHealth(st, v); health == degraded || health == unavailable {
 			w = append(w, fmt.Sprintf("volume %s is %s: %s", name, record.FormatEnum(health), advice))
 		} else if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && driver.Of(v).Replication {
-			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s", name, ops.ServerName(st, onlyServer(v))))
+			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s if that server fails", name, ops.ServerName(st, onlyServer(v))))
 		}
 		w = append(w, placeWarnings(st, v)...)
 	}

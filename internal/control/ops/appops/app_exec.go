@@ -99,7 +99,7 @@ func execHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, stream exec
 	}()
 	exit, err := p.Instances.Exec(ctx, m.GetMeta().GetId(), o)
 	if err != nil {
-		return p.GuestError(m, "a command", err)
+		return p.GuestError(m, "a command session", err)
 	}
 	return out.send(&argonv1.ExecInAppResponse{Ended: true, Code: int32(exit.Code)})
 }

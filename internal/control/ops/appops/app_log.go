@@ -135,7 +135,7 @@ func readInstanceLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at s
 	case at == p.ServerID:
 		return readLocalInstanceLog(ctx, p, m, req, send)
 	case st.Servers.Get(at) == nil:
-		return logUnavailableError("its server was removed along with the log")
+		return logUnavailableError("its server was removed along with the log file")
 	case !placement.Alive(st, at):
 		return logUnavailableError(fmt.Sprintf("its server %s is down", ops.ServerName(st, at)))
 	}

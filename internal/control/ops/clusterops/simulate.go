@@ -31,7 +31,7 @@ func (s Simulator) Simulate(ctx context.Context, req *argonv1.SimulateRequest) (
 		return nil, err
 	}
 	if !s.Running.CompareAndSwap(false, true) {
-		return nil, ops.Errorf(ops.ReasonTooMany, "another simulation is running on this server")
+		return nil, ops.Errorf(ops.ReasonTooMany, "another simulation is running on this server: try again when it has finished")
 	}
 	defer s.Running.Store(false)
 	bounded, cancel := context.WithTimeout(ctx, simulationTimeout)

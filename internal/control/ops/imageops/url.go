@@ -23,7 +23,7 @@ func (s Images) EnsureURL(ctx context.Context, url string, progress func(*argonv
 			return i.GetMeta().GetName(), false, nil
 		}
 		if i.GetMeta().GetName() == name {
-			return "", false, ops.Errorf(ops.ReasonExists, "%s already exists and was imported from %s", ops.Resource{Kind: "image", Name: name}, fetch.Redact(i.GetSource()))
+			return "", false, ops.Errorf(ops.ReasonExists, "%s already exists and was imported from %s, a different source: import the URL under another name", ops.Resource{Kind: "image", Name: name}, fetch.Redact(i.GetSource()))
 		}
 	}
 	if err := fetch.CheckURL(url, ""); err != nil {

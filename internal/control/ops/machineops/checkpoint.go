@@ -75,7 +75,7 @@ func (s Machines) requestCheckpoint(ctx context.Context, machine, name string, p
 		var memory *argonv1.Volume
 		ids := machines.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
 		if c, memory, err = machines.NewCheckpoint(st, m, name, purpose, ids, s.Parts.Now()); err != nil {
-			return ops.Errorf(ops.ReasonNoCapacity, "checkpoint %s: %w", ops.Resource{Kind: "machine", Name: machine}, err)
+			return ops.Errorf(ops.ReasonNoCapacity, "create a checkpoint of %s: %w", ops.Resource{Kind: "machine", Name: machine}, err)
 		}
 		// Put the machine as well, so that concurrent requests conflict.
 		m = proto.CloneOf(m)
@@ -131,7 +131,7 @@ func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, al
 		return !record.BeingTaken(c) && (c.GetState() != cpReady || also(st))
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is still in progress", ops.Resource{Kind: "checkpoint", Name: name}).
+		return nil, ops.Errorf(ops.ReasonUnavailable, "%s is still in progress, and the wait for it timed out", ops.Resource{Kind: "checkpoint", Name: name}).
 			Suggest(ops.Remedy(ops.ActionShow, "checkpoint", name))
 	}
 	if err != nil {
@@ -432,7 +432,7 @@ func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCh
 		}
 		switch {
 		case record.BeingTaken(c) && record.ForSuspend(c):
-			return ops.Errorf(ops.ReasonBusy, "%s: its machine is being suspended to it", ops.Resource{Kind: "checkpoint", Name: name})
+			return ops.Errorf(ops.ReasonBusy, "%s cannot be removed: its machine is being suspended to it", ops.Resource{Kind: "checkpoint", Name: name})
 		case c.GetState() == cpRemoving:
 			return nil
 		}

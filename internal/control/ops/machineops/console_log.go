@@ -23,7 +23,7 @@ func (s Machines) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLo
 		return nil, err
 	}
 	if m.GetAssignment().GetServerId() != "" {
-		return nil, ops.Errorf(ops.ReasonRunning, "%s is not stopped", ops.Resource{Kind: "machine", Name: name}).
+		return nil, ops.Errorf(ops.ReasonRunning, "%s is not stopped, and only a stopped machine has a saved console log", ops.Resource{Kind: "machine", Name: name}).
 			Suggest(ops.Remedy(ops.ActionOpenConsole, "machine", name))
 	}
 	nothing := ops.Errorf(ops.ReasonNotRunning, "%s is not running and has no saved console log", ops.Resource{Kind: "machine", Name: name}).

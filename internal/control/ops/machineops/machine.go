@@ -209,7 +209,7 @@ func (s Machines) GetMachine(ctx context.Context, req *argonv1.GetMachineRequest
 func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineRequest) (*argonv1.StartMachineResponse, error) {
 	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		if record.ToRun(m) && req.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
-			return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first", ops.Resource{Kind: "machine", Name: req.GetName()})
+			return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first to boot it once from another device", ops.Resource{Kind: "machine", Name: req.GetName()})
 		}
 		if record.ToRun(m) {
 			return nil
@@ -307,7 +307,7 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 			return ops.NotFound("machine", req.GetName())
 		}
 		if c := m.GetInstanceOf(); c != nil {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s", ops.Resource{Kind: "machine", Name: req.GetName()}, c.GetApp()).
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s and cannot be removed on its own", ops.Resource{Kind: "machine", Name: req.GetName()}, c.GetApp()).
 				Suggest(ops.Remedy(ops.ActionScale, "app", c.GetApp()), ops.Remedy(ops.ActionRemove, "app", c.GetApp()))
 		}
 		machineID, volumeIDs, kept = m.GetMeta().GetId(), nil, nil

@@ -78,7 +78,7 @@ func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
 	case m.GetAssignment().GetMove() != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s is already being moved off its server", ops.Resource{Kind: "machine", Name: name})
 	case !record.ToRun(m):
-		return ops.Errorf(ops.ReasonNotRunning, "%s is not running: it is placed on a server when it starts", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonNotRunning, "%s is not running: it is placed on a server when it starts, so it needs no migration", ops.Resource{Kind: "machine", Name: name})
 	case !record.Running(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is %s, and can only be migrated while it is running", ops.Resource{Kind: "machine", Name: name}, record.FormatEnum(status.GetState()))
 	case !hardware.Migratable(m.GetSpec().GetModel()):

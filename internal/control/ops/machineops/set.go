@@ -198,7 +198,7 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s holds the machine's %s state and cannot be detached", ops.Resource{Kind: "machine", Name: name}, volume, record.FormatEnum(v.GetMedium()))
 		case runs && i == 0:
-			return ops.Errorf(ops.ReasonRunning, "%s is running from boot volume %s", ops.Resource{Kind: "machine", Name: name}, volume).
+			return ops.Errorf(ops.ReasonRunning, "%s is running from boot volume %s, so that volume cannot be detached", ops.Resource{Kind: "machine", Name: name}, volume).
 				Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 		case runs && slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()):
 			continue

@@ -288,7 +288,7 @@ func withAttached(ctx context.Context, p *ops.Parts, volume string, do func(ctx 
 	}
 	c, err := p.Volumes.Connect(ctx, v.GetMeta().GetId())
 	if err != nil {
-		return ops.Errorf(ops.ReasonInUse, "connect %s: %w", ops.Resource{Kind: "volume", Name: volume}, err)
+		return ops.Errorf(ops.ReasonInUse, "connect %s to this server: %w", ops.Resource{Kind: "volume", Name: volume}, err)
 	}
 	defer c.Close()
 	ctx, cancel := context.WithCancel(ctx)
@@ -342,12 +342,12 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 		return err
 	}
 	if record.Active(m) {
-		return ops.Errorf(ops.ReasonRunning, "%s is running or starting", ops.Resource{Kind: "machine", Name: name}).
+		return ops.Errorf(ops.ReasonRunning, "%s is running or starting, and only a stopped machine can be exported", ops.Resource{Kind: "machine", Name: name}).
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name), ops.Remedy(ops.ActionExportSnapshot, "volume", ""))
 	}
 	ids := onlyDisks(st, record.DesiredDisks(m))
 	if n := int(req.GetDisk()); n > len(ids) {
-		return ops.Invalidf("machine %s has %s, not %d", name, english.Plural(len(ids), "disk", ""), n)
+		return ops.Invalidf("machine %s has %s, not %d: choose an existing disk number", name, english.Plural(len(ids), "disk", ""), n)
 	} else if n > 0 {
 		ids = ids[n-1 : n]
 	}

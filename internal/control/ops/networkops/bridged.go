@@ -34,7 +34,7 @@ func planBridged(st *catalog.State, name string, lan *argonv1.Bridged) (*argonv1
 	case lan.GetVlan() > maxVLAN:
 		return nil, ops.Invalidf("%s: invalid VLAN ID (want 1 to %d)", is, maxVLAN)
 	case lan.GetVlan() != 0 && lan.GetNic():
-		return nil, ops.Invalidf("%s: a VLAN gets its own bridge, so the addresses of %s do not need to move to one", is, bridge)
+		return nil, ops.Invalidf("%s: a VLAN gets its own bridge, so the addresses of %s do not need to move to one: do not request a bridge for the NIC", is, bridge)
 	}
 	for n := range st.Networks.Values() {
 		if other := n.GetSpec().GetBridged(); other.GetBridge() == bridge && other.GetVlan() == lan.GetVlan() {
@@ -69,9 +69,9 @@ func checkUplink(st *catalog.State, is ops.Resource, lan *argonv1.Bridged) error
 	case lan.GetVlan() != 0 && vlans == 0:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: no server supports VLANs: their kernels lack the module 8021q", is)
 	case lan.GetNic() && nics == 0:
-		return ops.Invalidf("%s: %s is already a bridge", is, lan.GetBridge())
+		return ops.Invalidf("%s: %s is already a bridge: do not request that a bridge be created for it", is, lan.GetBridge())
 	case lan.GetVlan() == 0 && !lan.GetNic() && bridges == 0:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a NIC: request bridges to be created for it, which take over its addresses", is, lan.GetBridge())
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a NIC, not a bridge: request bridges to be created for it, which take over its addresses", is, lan.GetBridge())
 	}
 	return nil
 }
@@ -168,11 +168,11 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
 	}
 	for m := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
-		return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s: choose another", is, m.GetMeta().GetName(), a)
+		return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s: choose another address", is, m.GetMeta().GetName(), a)
 	}
 	lan := n.GetSpec().GetBridged()
 	if a.String() == lan.GetGateway() {
-		return ops.Errorf(ops.ReasonInUse, "%s: the gateway of network %s has %s: choose another", is, n.GetMeta().GetName(), a)
+		return ops.Errorf(ops.ReasonInUse, "%s: the gateway of network %s has %s: choose another address", is, n.GetMeta().GetName(), a)
 	}
 	if lan.GetBgpPeer() != nil {
 		return nil // With BGP, routers can forward addresses outside the local subnets.
@@ -212,12 +212,12 @@ func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip
 	}
 	for s := range st.Servers.Values() {
 		if slices.Contains(record.HostAddresses(s), a) {
-			return fmt.Errorf("%s has the address %s", ops.Resource{Kind: "server", Name: s.GetMeta().GetName()}, a)
+			return fmt.Errorf("%s has the address %s already", ops.Resource{Kind: "server", Name: s.GetMeta().GetName()}, a)
 		}
 	}
 	for other := range st.FloatingIPs.Values() {
 		if other.GetSpec().GetNetworkId() == n.GetMeta().GetId() && slices.Contains(other.GetSpec().GetIps(), a.String()) {
-			return fmt.Errorf("%s has the address %s", ops.Resource{Kind: "floating-ip", Name: other.GetMeta().GetName()}, a)
+			return fmt.Errorf("%s has the address %s already", ops.Resource{Kind: "floating-ip", Name: other.GetMeta().GetName()}, a)
 		}
 	}
 	if a.String() == lan.GetGateway() {

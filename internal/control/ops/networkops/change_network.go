@@ -66,7 +66,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		case old.GetSpec().GetBridged() == nil:
 			return nil, ops.Invalidf("%s: this setting applies only to networks created with --bridge", is)
 		case !below("bridged.bgp_peer") && len(old.GetSpec().GetBridged().GetSubnets()) == 0:
-			return nil, ops.Invalidf("%s: its machines get their addresses and gateway from outside the cluster", is)
+			return nil, ops.Invalidf("%s: cannot set a range or gateway: its machines get their addresses and gateway from outside the cluster", is)
 		}
 		if err := ops.SetField(n.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
 			return nil, ops.Invalidf("%s: %w", is, err)
@@ -114,7 +114,7 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 				return ops.Errorf(ops.ReasonInUse, "%s: %s has address %s, so it cannot be the gateway", is, floatingIP, ip)
 			}
 			if lan.GetBgpPeer() == nil && checkOnLink(st, floatingIP, ip) != nil {
-				return ops.Errorf(ops.ReasonInUse, "%s: %s (%s) is reachable only through a BGP peer: remove it first", is, floatingIP, ip)
+				return ops.Errorf(ops.ReasonInUse, "%s: %s (%s) is reachable only through a BGP peer: remove it first, and then remove the peer", is, floatingIP, ip)
 			}
 		}
 	}

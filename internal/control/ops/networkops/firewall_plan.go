@@ -95,7 +95,7 @@ func checkRule(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewall
 	}
 	for other := range st.RulesFor(s.GetNetworkId()) {
 		if other.GetSpec().GetPriority() == s.GetPriority() && other.GetMeta().GetId() != r.GetMeta().GetId() {
-			return ops.Errorf(ops.ReasonInUse, "%s: rule %s has priority %d: choose another", is, other.GetMeta().GetName(), s.GetPriority())
+			return ops.Errorf(ops.ReasonInUse, "%s: rule %s has priority %d: choose another priority", is, other.GetMeta().GetName(), s.GetPriority())
 		}
 	}
 	return checkSides(st, r, old)

@@ -69,7 +69,7 @@ func CheckMACsFree(st *catalog.State, machine string, list []*argonv1.NetworkInt
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {
 			if user.GetMeta().GetName() != machine {
-				return ops.Errorf(ops.ReasonInUse, "%s: machine %s has MAC address %s: choose another", ops.Resource{Kind: "machine", Name: machine}, user.GetMeta().GetName(), n.GetMac())
+				return ops.Errorf(ops.ReasonInUse, "%s: machine %s has MAC address %s: choose another address", ops.Resource{Kind: "machine", Name: machine}, user.GetMeta().GetName(), n.GetMac())
 			}
 		}
 	}
@@ -149,7 +149,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 				return nil, ops.Invalidf("%s: network %s: %w", is, of, err)
 			}
 			if other := owner(a); other != "" {
-				return nil, ops.Errorf(ops.ReasonInUse, "%s: machine %s has the address %s: choose another", is, other, a)
+				return nil, ops.Errorf(ops.ReasonInUse, "%s: machine %s has the address %s: choose another address", is, other, a)
 			}
 		}
 		list = append(list, a.String())

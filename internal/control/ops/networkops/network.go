@@ -113,7 +113,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	for _, p := range own {
 		overlay.Subnets = append(overlay.Subnets, p.String())
 		if i := ipam.Overlapping(p, taken); i >= 0 {
-			return nil, ops.Errorf(ops.ReasonInUse, "%s: subnet %s overlaps %s of %s: choose another", ops.Resource{Kind: "network", Name: name}, p, taken[i], whose[i])
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: subnet %s overlaps %s of %s: choose another subnet", ops.Resource{Kind: "network", Name: name}, p, taken[i], whose[i])
 		}
 	}
 	if err := planEncryption(st, name, overlay); err != nil {
@@ -273,7 +273,7 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 			rules = append(rules, r.GetMeta().GetName())
 		}
 		if len(rules) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s still has %s", ops.Resource{Kind: "network", Name: name}, ops.SummarizeNames("firewall rule", rules)).
+			return ops.Errorf(ops.ReasonInUse, "%s still has %s, which must be removed first", ops.Resource{Kind: "network", Name: name}, ops.SummarizeNames("firewall rule", rules)).
 				Suggest(ops.Remedy(ops.ActionRemove, "rule", rules[0]))
 		}
 		txn.Delete(n)

@@ -200,7 +200,7 @@ func writeEvents(ctx context.Context, p *ops.Parts, w io.Writer) error {
 func writeRecord(w io.Writer, m proto.Message) error {
 	text, err := protojson.Marshal(redact.Message(m))
 	if err != nil {
-		return fmt.Errorf("encode record: %w", err)
+		return fmt.Errorf("encode catalog record: %w", err)
 	}
 	_, err = w.Write(append(text, '\n'))
 	return err

@@ -29,7 +29,7 @@ func (s Servers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 		return nil, err
 	}
 	if req.GetServer() == "" {
-		return nil, ops.Invalidf("name the server that has the disk")
+		return nil, ops.Invalidf("a server is required: name the server that has the disk")
 	}
 	remote, err := s.Parts.RemoteServer(ctx, req.GetServer())
 	if err != nil {
@@ -168,7 +168,7 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 		return nil
 	}
 	if a.confined() && len(disk.GetReplicas()) > 0 && !disk.GetAttached() {
-		return fmt.Errorf("it holds another server's replicas, and server %s never votes and is not trusted to adopt them: add the disk to a server that may vote", ops.ServerName(a.st, a.serverID))
+		return fmt.Errorf("the disk holds another server's replicas, and server %s never votes and is not trusted to adopt them: add the disk to a server that may vote", ops.ServerName(a.st, a.serverID))
 	}
 	owner := a.st.Servers.Get(label.GetServerId())
 	for _, d := range owner.GetDisks() {

@@ -48,7 +48,7 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		return nil, ops.Errorf(ops.ReasonServerDown, "%s is not responding: start it first", ops.Resource{Kind: "server", Name: name})
 	}
 	if !placement.Alive(st, id) {
-		return nil, ops.Errorf(ops.ReasonServerDown, "%s does not respond at %s; start it with --address %s", ops.Resource{Kind: "server", Name: name}, server.GetAddress(), address).
+		return nil, ops.Errorf(ops.ReasonServerDown, "%s does not respond at %s; if it has moved to the new address, start it with --address %s", ops.Resource{Kind: "server", Name: name}, server.GetAddress(), address).
 			Suggest(ops.RemedyWith(ops.ActionMeet, "server", name, address))
 	}
 	servers, err := s.Parts.Peers.Servers(id)

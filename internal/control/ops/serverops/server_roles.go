@@ -54,7 +54,7 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 		{"votes", func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) }},
 	} {
 		if !slices.ContainsFunc(ops.SortedRecords(&after.Servers), role.has) {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s is the last server that %s", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is the last server that %s, so it must keep that role", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
 		}
 	}
 	if record.HasRole(next, record.RoleStore) {

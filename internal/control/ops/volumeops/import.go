@@ -174,7 +174,7 @@ func (i *importer) createAndFill(ctx context.Context, size uint64, write func(co
 func (i *importer) withConnection(ctx context.Context, id string, write func(context.Context, ops.Connection) error) error {
 	c, err := i.Volumes.Connect(ctx, id)
 	if err != nil {
-		return ops.Errorf(ops.ReasonInUse, "connect volume: %w", err)
+		return ops.Errorf(ops.ReasonInUse, "connect volume to this server: %w", err)
 	}
 	defer c.Close()
 	if err := distrust(ctx, i.Parts, id); err != nil {
@@ -404,7 +404,7 @@ func (i *importer) rollBack(ctx context.Context, id string, base *argonv1.Snapsh
 // apply writes a verified stream to the volume.
 func (i *importer) apply(ctx context.Context, spool *image.Spool, c ops.Connection) error {
 	if _, err := spool.Seek(0, io.SeekStart); err != nil {
-		return fmt.Errorf("rewind spool file: %w", err)
+		return fmt.Errorf("rewind the temporary file that holds the upload: %w", err)
 	}
 	r, err := stream.NewReader(spool)
 	if err != nil {
@@ -446,7 +446,7 @@ func (s *spoolReader) Read(p []byte) (int, error) {
 	n, err := s.from.Read(p)
 	if n > 0 {
 		if _, werr := s.to.Write(p[:n]); werr != nil {
-			return 0, fmt.Errorf("write spool file: %w", werr)
+			return 0, fmt.Errorf("write the upload to a temporary file: %w", werr)
 		}
 		s.done += int64(n)
 		s.progress(image.Progress{Phase: "receiving", Done: s.done, Total: s.total})

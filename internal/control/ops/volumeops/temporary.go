@@ -24,7 +24,7 @@ func CurrentDaemonRun(ctx context.Context, p *ops.Parts) (*argonv1.DaemonRun, er
 	defer cancel()
 	st, err := p.Await(bounded, func(st *catalog.State) bool { return st.Leases.Get(p.ServerID).GetRunId() == p.RunID })
 	if err != nil && st != nil && ctx.Err() == nil {
-		err = ops.Errorf(ops.ReasonUnavailable, "%s does not hold its lease yet: try again", ops.Resource{Kind: "server", Name: ops.ServerName(st, p.ServerID)})
+		err = ops.Errorf(ops.ReasonUnavailable, "%s does not hold its lease yet, because it is still starting or reconnecting: try again", ops.Resource{Kind: "server", Name: ops.ServerName(st, p.ServerID)})
 	}
 	return &argonv1.DaemonRun{ServerId: p.ServerID, RunId: p.RunID}, err
 }

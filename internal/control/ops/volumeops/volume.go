@@ -447,7 +447,7 @@ func (s Volumes) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 	}
 	c, err := s.Parts.Volumes.Connect(ctx, v.GetMeta().GetId())
 	if err != nil {
-		return ops.Errorf(ops.ReasonInUse, "connect %s: %w", ops.Resource{Kind: "volume", Name: req.GetName()}, err)
+		return ops.Errorf(ops.ReasonInUse, "connect %s to this server: %w", ops.Resource{Kind: "volume", Name: req.GetName()}, err)
 	}
 	defer c.Close()
 	if err := distrust(ctx, s.Parts, v.GetMeta().GetId()); err != nil {

@@ -163,7 +163,7 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 		}
 		for user := range st.MachinesOf(volume.GetMeta().GetId()) {
 			if user.GetMeta().GetId() != m.GetMeta().GetId() {
-				return fmt.Errorf("volume %s belongs to %s", name, user.GetMeta().GetName())
+				return fmt.Errorf("volume %s belongs to %s and cannot be used by this instance", name, user.GetMeta().GetName())
 			}
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, volume.GetMeta().GetId())

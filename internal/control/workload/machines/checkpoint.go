@@ -57,7 +57,7 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	// Unlike a disk, the volume fills up immediately, so require its full size.
 	servers, err := placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: StorageOf(st, m)})
 	if len(servers) == 0 {
-		return nil, fmt.Errorf("no capacity for the machine's memory: %w", err)
+		return nil, fmt.Errorf("no capacity for the machine's memory: the checkpoint needs a volume to store it: %w", err)
 	}
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Name: "memory-" + strings.ToLower(checkpointID)},

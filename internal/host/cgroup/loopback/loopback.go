@@ -33,7 +33,7 @@ type Ports struct{ TCP, UDP []uint16 }
 // denied the operation.
 func Block(d cgroup.Dirs, ports Ports) error {
 	if d.V2 == "" {
-		return errors.New("guests are not in a v2 cgroup")
+		return errors.New("cannot filter loopback traffic: guests are not in a v2 cgroup")
 	}
 	group, err := os.Open(d.V2)
 	if err != nil {
