@@ -73,7 +73,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	s.maxMemory = cliflag.MemorySize(0)
 	f.Uint32Var(&s.maxCPUs, "max-cpus", 0, "maximum number of vCPUs for hotplug")
 	f.Var(&s.maxMemory, "max-memory", "maximum memory size for hotplug")
-	f.StringVar(&s.bootURL, "boot-url", "", "`URL` to load when booting from a network whose addresses Argon assigns")
+	f.StringVar(&s.bootURL, "boot-url", "", "`URL` of the network boot (PXE) file that Argon offers by DHCP")
 	s.model.add(cmd)
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
