@@ -1,5 +1,5 @@
-// Tickets issues numbers like a ticket dispenser in a waiting room. No number is issued twice,
-// regardless of which instance dies.
+// Tickets issues numbers like a ticket dispenser. No number is issued twice,
+// even if an instance dies.
 //
 //	CGO_ENABLED=0 go build -o tickets ./examples/tickets
 //	argon app run tickets ./tickets --instances 3 --publish 8080:80

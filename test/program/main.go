@@ -28,7 +28,7 @@ const beat = 20 * time.Millisecond
 
 func main() {
 	if len(os.Args) > 1 && os.Args[1] == "fail" {
-		fmt.Fprintln(os.Stderr, "it fails, as it is told to")
+		fmt.Fprintln(os.Stderr, "failing as requested")
 		os.Exit(3)
 	}
 	if len(os.Args) > 3 && os.Args[1] == "ask" {

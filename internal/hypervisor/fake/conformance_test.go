@@ -82,7 +82,7 @@ func TestNonconformance(t *testing.T) {
 		"a disk of kind RBD":  ignoresCapabilities{&Hypervisor{}},
 		"file does not exist": neverAdopts{&Hypervisor{}},
 		"want {State:paused":  brokenGuests{Plain{&Hypervisor{}}, func(g hypervisor.Guest) hypervisor.Guest { return ignoresPause{g} }},
-		"did not exit":         brokenGuests{Plain{&Hypervisor{}}, func(g hypervisor.Guest) hypervisor.Guest { return ignoresKill{g} }},
+		"did not exit":        brokenGuests{Plain{&Hypervisor{}}, func(g hypervisor.Guest) hypervisor.Guest { return ignoresKill{g} }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := &failureRecorder{TB: t}

@@ -1,6 +1,6 @@
 // Command counter is the workload of the tiny test guest (see ../tiny.sh). It
 // counts on a block device, and publishes each number only after fsync has
-// returned, so that a test can tell whether an acknowledged write was lost.
+// returned, so that a test can check whether an acknowledged write was lost.
 //
 //	counter DEVICE
 //
