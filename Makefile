@@ -1,7 +1,7 @@
-# make demo   see a machine survive the loss of its server
-# make test   unit tests, simulation and the main end-to-end tests
-# make lint   formatting, vet, staticcheck
-# make help   the rest
+# make demo   show a machine failing over after its server is killed
+# make test   run unit tests, the simulation and the main end-to-end tests
+# make lint   check formatting, and run vet and staticcheck
+# make help   list all targets
 
 SHELL   := /bin/bash
 .SHELLFLAGS := -o pipefail -c
@@ -10,14 +10,14 @@ export PATH := $(or $(shell scripts/go.sh),$(error no Go))$(if $(PATH),:)$(PATH)
 endif
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null)
 LDFLAGS := -s -w -X main.version=$(VERSION)
-# As argon is built: what one step has compiled, the next need not.
+# Use the same flags in every step so that all steps share the build cache.
 GO      := CGO_ENABLED=0 GOFLAGS="-trimpath $(GOFLAGS)" go
 TOOL    := $(GO) tool -modfile=tools/go.mod
 BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
 PROGRAM := build/program
 
-# What a fresh Debian lacks: PROOF=PACKAGE for scripts/need.sh.
+# Dependencies missing from a fresh Debian install, as PROOF=PACKAGE for scripts/need.sh.
 RUN_NEEDS   := qemu-system-x86_64=qemu-system-x86 qemu-img=qemu-utils ip=iproute2
 GUEST_NEEDS := cpio=cpio mkfs.ext4=e2fsprogs sfdisk=fdisk grub-mkimage=grub-common \
 	/usr/lib/grub/i386-pc/boot.img=grub-pc-bin xz=xz-utils
@@ -25,7 +25,7 @@ TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzi
 	/usr/share/OVMF/OVMF_CODE_4M.fd=ovmf swtpm=swtpm /usr/lib/memtest86+/memtest86+x64.iso=memtest86+ \
 	virsh=libvirt-clients mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs runc=runc busybox=busybox-static \
 	/lib/systemd/systemd-networkd=systemd
-# The race detector, and the guests of the larger tiers.
+# Dependencies of the race detector and of the guest images for the larger test tiers.
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
 	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
 	tpm2=tpm2-tools efibootmgr=efibootmgr
@@ -36,24 +36,24 @@ build within build-race lint proto-check generate: export GOGC := 400
 build within build-race lint proto-check generate: export GOMEMLIMIT := 3GiB
 
 .PHONY: help
-help: ## what can be made
+help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | sort | expand -t 16
 
 .PHONY: build
-build: within ## bin/argon
+build: within ## Build bin/argon
 	$(GO) build -tags within -ldflags '$(LDFLAGS)' -o bin/argon ./cmd/argon
 
 .PHONY: within
-within: ## the small programs that argon has within itself
+within: ## Build the helper binaries embedded in argon
 	$(GO) build -ldflags '-s -w' -o internal/app/container/helpers/ ./cmd/shim ./cmd/setup
 	$(GO) build -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
 
 .PHONY: deb
-deb: build ## bin/argon.deb: program, unit, kernel settings, completion and man pages
+deb: build ## Build bin/argon.deb (binary, systemd unit, sysctl settings, completion, man pages)
 	@scripts/deb.sh '$(VERSION)' bin/argon.deb
 
 .PHONY: demo
-demo: needs-demo build $(GUEST) $(PROGRAM) ## three servers, a machine, apps, one server killed: nothing lost
+demo: needs-demo build $(GUEST) $(PROGRAM) ## Run a machine and apps on three servers, then kill a server to show failover
 	bin/argon demo --guest $(GUEST) --app $(PROGRAM)
 
 .PHONY: needs-demo
@@ -69,7 +69,7 @@ needs-ci:
 	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS) $(CI_NEEDS)
 
 .PHONY: needs-ceph
-needs-ceph: ## Ceph and nbdkit, which make bench compares with if they are there
+needs-ceph: ## Install Ceph and nbdkit, the optional baselines for make bench
 	@scripts/need.sh $(CEPH_NEEDS)
 
 $(GUEST): $(wildcard test/guest/* test/guest/counter/*)
@@ -87,7 +87,7 @@ UNIT     = -json -vet=off -p 4 -timeout 20m -skip '^TestSoak$$'
 E2E      = $(GO) test -json -vet=off -count 1 ./test/e2e
 
 .PHONY: test
-test: needs-test build $(GUEST) ## unit tests, 100 simulation seeds and ten end-to-end tests
+test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and ten end-to-end tests
 	$(GO) test $(UNIT) $(PACKAGES) | $(REPORT)
 	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
 
@@ -96,45 +96,45 @@ build-race:
 	go build -race ./...
 
 .PHONY: test-race
-test-race: needs-ci $(GUEST) ## the unit tests with the race detector
+test-race: needs-ci $(GUEST) ## Run unit tests with the race detector
 	go test -race $(UNIT) $$(grep -v /mirror/sim$$ <<<"$(PACKAGES)") | $(REPORT)
 
 .PHONY: test-e2e
-test-e2e: needs-ci build $(GUEST) ## the end-to-end tests that are in neither test nor test-long
+test-e2e: needs-ci build $(GUEST) ## Run the end-to-end tests not covered by test or test-long
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
 .PHONY: test-long
-test-long: needs-ci build $(GUEST) ## soak, installers, nested servers and 2,000 simulation seeds
+test-long: needs-ci build $(GUEST) ## Run soak, installer and nested-server tests, and 2,000 simulation seeds
 	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
 	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
 	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)
 	$(E2E) -timeout 120m -tier long | $(REPORT)
 
 .PHONY: test-lag
-test-lag: needs-ci build $(GUEST) ## the tests with every server's view of the catalog held back: finds races
+test-lag: needs-ci build $(GUEST) ## Run the tests with delayed catalog views on every server to expose races
 	$(GO) test -tags lag -p 2 -timeout 90m ./...
 
 SEEDS ?= 20000
 
 .PHONY: sim
-sim: ## the volume protocol in a simulated world, SEEDS worlds
+sim: ## Simulate the volume replication protocol with SEEDS seeds
 	go test -timeout 0 ./internal/volume/mirror/sim -run TestSeeds -seeds $(SEEDS)
 
 .PHONY: sim-forever
-sim-forever: ## the same with other seeds each time, until it fails
+sim-forever: ## Run the simulation with new seeds until it fails
 	while go test -timeout 0 ./internal/volume/mirror/sim -run TestSeeds -seeds $(SEEDS) -first $$(date +%s%N); do :; done
 
 MINUTES ?= 10
 SEED ?= 0
 
 .PHONY: soak
-soak: needs-ci ## five servers that fail for MINUTES while volumes are used (root); SEED=N repeats a run
+soak: needs-ci ## Inject faults into five servers under volume I/O for MINUTES (needs root; SEED=N repeats a run)
 	go test -timeout 0 ./test/soak -run TestSoak -v -minutes $(MINUTES) -seed $(SEED)
 
 FUZZTIME ?= 30s
 
 .PHONY: fuzz
-fuzz: ## every fuzz test, FUZZTIME each, one after the other
+fuzz: ## Run each fuzz test in turn for FUZZTIME
 	@set -e; for file in $$(git grep -l '^func Fuzz' -- '*_test.go'); do \
 		for name in $$(sed -nE 's/^func (Fuzz[A-Za-z0-9_]*).*/\1/p' $$file); do \
 			echo "$$name ($$(dirname $$file))"; \
@@ -143,46 +143,46 @@ fuzz: ## every fuzz test, FUZZTIME each, one after the other
 	done
 
 .PHONY: bench
-bench: needs-ci build $(GUEST) ## failover, start, idle and volume measurements; needs-ceph to compare with Ceph
+bench: needs-ci build $(GUEST) ## Benchmark failover, startup, idle load and volumes (run needs-ceph first to compare with Ceph)
 	go test -run '^$$' -bench . -benchtime 1x -v -timeout 120m ./bench/...
 
 SERVERS ?= 5000
 
 .PHONY: bench-scale
-bench-scale: ## clusters of 50, 500 and 5,000 made-up servers, up to SERVERS: what they cost, and how they stand losses
+bench-scale: ## Benchmark resource use and failure recovery with 50, 500 and 5,000 simulated servers (up to SERVERS)
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -v -timeout 60m ./bench
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -voters 3 -steps leader -v -timeout 60m ./bench
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -voters 5 -steps faults -v ./bench
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -steps stall -v ./bench
 
 .PHONY: lint
-lint: ## formatting, vet, staticcheck
+lint: ## Check formatting, and run vet and staticcheck
 	@unformatted=$$($(TOOL) gofumpt -l $$(git ls-files '*.go' ':!*.pb.go' ':!*.connect.go')); \
 		if [[ -n $$unformatted ]]; then echo "lint: not formatted, run make format:" $$unformatted >&2; exit 1; fi
 	$(GO) vet ./...
 	$(TOOL) staticcheck ./...
 
 .PHONY: format
-format: ## format the Go code
+format: ## Format the Go code
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' ':!*.pb.go' ':!*.connect.go')
 
-# Writes cli.md and api.md to the directory that follows.
+# Writes cli.md and api.md to the directory given as the next argument.
 REFERENCE = $(BUF) build -o - | $(GO) run ./internal/cli/docgen reference /dev/stdin
 
 .PHONY: generate
-generate: ## the API's code from api/**/*.proto, and the CLI and API reference in docs/reference
+generate: ## Generate the API code from api/**/*.proto, and the CLI and API reference in docs/reference
 	$(BUF) generate
 	$(REFERENCE) docs/reference
 
-# The schema that clients and catalogs rely on (docs/decisions/0033).
+# The baseline schema that clients and stored catalogs depend on (docs/decisions/0033).
 ACCEPTED := api/accepted.binpb.gz
 
 .PHONY: proto-accept
-proto-accept: ## from now on clients and catalogs rely on the schema as it is
+proto-accept: ## Accept the current schema as the compatibility baseline
 	$(BUF) build --exclude-source-info -o $(ACCEPTED)
 
 .PHONY: proto-check
-proto-check: ## lint the API, and find what breaks clients and catalogs that there are, or stale generated files
+proto-check: ## Lint the API, and check for breaking changes and stale generated files
 	$(BUF) lint
 	$(BUF) breaking --against $(ACCEPTED)
 	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(BUF) generate --output "$$out" && \
@@ -192,5 +192,5 @@ proto-check: ## lint the API, and find what breaks clients and catalogs that the
 		{ echo "proto-check: docs/reference is stale: run make generate" >&2; exit 1; }
 
 .PHONY: clean
-clean: ## remove what was built
+clean: ## Remove build outputs
 	rm -rf bin build internal/app/container/helpers/{shim,setup} internal/image/bootdisk/program

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Makes a Debian package of bin/argon: the same bytes for the same commit.
+# Builds a reproducible Debian package of bin/argon.
 #
 #   scripts/deb.sh VERSION FILE.deb
 set -euo pipefail

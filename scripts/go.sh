@@ -1,15 +1,15 @@
 #!/bin/bash
-# Prints the directory of a program go that reads go.mod, and fetches it if there
-# is none.
+# Prints the directory of a go binary that can parse go.mod, downloading a
+# toolchain if necessary.
 #
-# Looked at are PATH, /usr/local/go and Debian's /usr/lib/go-*. Go 1.21 and newer
-# fetch by themselves what go.mod names. An older one, such as Debian 12's, can't
-# even read go.mod; but it can fetch that Go as the module golang.org/toolchain,
-# and check it against scripts/go.sum.
+# Searches PATH, /usr/local/go and Debian's /usr/lib/go-*. Go 1.21 and later download
+# the toolchain named in go.mod automatically. Older versions, such as Debian 12's,
+# cannot parse go.mod, but can download the toolchain as the module
+# golang.org/toolchain and verify it against scripts/go.sum.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# version prints which Go a program is, without "go".
+# version prints the version of a go binary, without the "go" prefix.
 version() { (cd / && GOTOOLCHAIN=local "$1" env GOVERSION 2>/dev/null | sed 's/^go//'); }
 
 old=""
@@ -44,7 +44,7 @@ if [[ ! -x $dir/bin/go ]]; then
 		echo "go: fetching $module failed: see above; or install Go 1.21 or newer" >&2
 		exit 1
 	fi
-	# Modules have no programs: what is one must be said.
+	# Module archives do not preserve the executable bit.
 	chmod -R u+w "$dir"
 	chmod -R a+x "$dir/bin" "$dir/pkg/tool"
 fi

@@ -1,10 +1,10 @@
 #!/bin/bash
-# Installs Debian packages, but only those that are missing, and says so.
+# Installs any missing Debian packages and reports which ones.
 #
 #   scripts/need.sh PROOF=PACKAGE...
 #
-# PROOF is a program, or a file with a path: where it is, its package is not
-# missing. Without root it only says what to install.
+# PROOF is a command name or an absolute path. If it exists, PACKAGE is considered
+# installed. Without root, the script prints the install command and fails.
 set -euo pipefail
 
 missing=()

@@ -1,12 +1,12 @@
 #!/bin/bash
-# Starts a small Ceph in a directory, for comparison: a monitor, a manager and
-# three OSDs (BlueStore on files) on loopback, as ordinary processes, and makes an
-# RBD image of two replicas.
+# Starts a small Ceph cluster in a directory as a benchmark baseline: a monitor, a
+# manager and three OSDs (BlueStore on files), as ordinary processes on loopback.
+# Creates an RBD image with two replicas.
 #
 #   bench/ceph/up.sh DIR SIZE-IN-MIB
 #
-# It stays in the foreground, says "ready" when the image can be used, and ends
-# everything when its standard input is closed. Clients use DIR/ceph.conf, the
+# The script runs in the foreground, prints "ready" when the image is usable, and
+# stops all daemons when standard input is closed. Clients use DIR/ceph.conf, the
 # pool "rbd" and the image "bench".
 set -euo pipefail
 dir=$1 size=$2

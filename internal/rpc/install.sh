@@ -1,9 +1,9 @@
 #!/bin/sh
-# Installs Argon on this host, and has it join cluster {{.Cluster}}. What is given
-# to this script goes to `argon server install`: --name, --zone, --witness.
+# Installs Argon on this host and joins cluster {{.Cluster}}. Arguments are
+# passed to `argon server install`: --name, --zone, --witness.
 set -eu
 
-# All of it is read before any of it runs: a script that was cut off does nothing.
+# The body is a function so that a truncated download executes nothing.
 main() {
 	fail() {
 		echo "argon: $1" >&2
@@ -12,7 +12,7 @@ main() {
 	[ "$(id -u)" -eq 0 ] || fail "run it as root: sudo sh in the place of sh"
 	[ "$(uname -s) $(uname -m)" = "Linux {{.Machine}}" ] || fail "the program is for Linux on {{.Machine}}, and this is $(uname -s) on $(uname -m)"
 	mkdir -p /usr/local/bin
-	# A place that programs can run from, and are renamed to where they stay.
+	# Download next to the final path: the directory allows execution and an atomic rename.
 	program=$(mktemp /usr/local/bin/argon.XXXXXX)
 	trap 'rm -f "$program"' EXIT
 	echo "fetching argon from {{.Address}}" >&2

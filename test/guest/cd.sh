@@ -1,5 +1,5 @@
 #!/bin/bash
-# Makes a CD of a folder, which a PC's BIOS boots. The arguments are as those of disk.sh.
+# Builds a BIOS-bootable ISO image from a directory. See disk.sh for the arguments.
 #
 #   cd.sh OUTPUT ROOT KERNEL INITRD CMDLINE
 set -euo pipefail

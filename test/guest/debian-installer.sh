@@ -1,6 +1,6 @@
 #!/bin/bash
-# Builds a CD of Debian's own installer, with answers to all that it asks until it loads the
-# rest of itself from a mirror. It speaks on the serial console.
+# Builds an ISO image of the Debian installer, preseeded up to the point where it downloads
+# its remaining components from a mirror. The installer uses the serial console.
 #
 #   debian-installer.sh OUTPUT HOST:PORT
 set -euo pipefail

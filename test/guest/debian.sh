@@ -1,19 +1,19 @@
 #!/bin/bash
-# Builds the disk image of an ordinary Debian: its kernel, systemd, cloud-init, the
-# guest agent, an SSH server, PostgreSQL. PostgreSQL is as Debian ships it, fsync on,
-# but for its compiler, and who may connect: user and database argon, over the
-# network, without a password.
+# Builds a Debian disk image with the kernel, systemd, cloud-init, the guest agent,
+# an SSH server and PostgreSQL. PostgreSQL keeps Debian's defaults, including fsync,
+# except that JIT is off and user argon can connect to database argon over the
+# network without a password.
 #
 #   debian.sh OUTPUT [old]
 #
-# An old one plays a host in a rack: it has Debian's ordinary kernel without drivers for virtual
-# machines, and no cloud-init. root logs in with the key OUTPUT.key.
+# With "old", the image simulates a physical host: it has Debian's generic kernel without
+# virtio drivers, and no cloud-init. Log in as root with the key OUTPUT.key.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
 output=$1
 here=$(cd "$(dirname "$0")" && pwd)
-# One that is newer than what it is made by stays.
+# Skip the build if the output is newer than its sources.
 if [[ -e $output && -z $(find "$here" -newer "$output") ]]; then
 	exit 0
 fi
@@ -36,8 +36,8 @@ if [[ ${2-} == old ]]; then
 	unneeded=('*virtio' sound drivers/{gpu,iio,media,net/wireless,staging,usb} 'drivers/net/ethernet/[!i]')
 fi
 
-# Before any package is there: an initial file system with only what a guest of
-# this kind needs, and no services started meanwhile.
+# Setup hook, run before packages are installed: limit the initramfs to the required
+# drivers, and prevent services from starting during the build.
 cat >"$work/setup.sh" <<'EOF'
 set -eu
 root=$1
@@ -49,7 +49,7 @@ printf '#!/bin/sh\nexit 101\n' >"$root/usr/sbin/policy-rc.d"
 chmod +x "$root/usr/sbin/policy-rc.d"
 EOF
 
-# When all packages are there.
+# Customize hook, run after all packages are installed.
 cat >"$work/customize.sh" <<'EOF'
 set -eu
 root=$1
@@ -84,8 +84,8 @@ chroot "$root" su postgres -c 'createuser argon && createdb -O argon argon'
 chroot "$root" su postgres -c "pg_ctlcluster $version main stop"
 EOF
 
-# What no guest of this kind needs: each byte is written many times on its way to
-# the guest's disk. The power may fail while this is built, too.
+# Exclude unneeded files, because the image is copied several times before it reaches
+# the guest's disk. Skip fsync, because the build need not be crash-safe.
 options=(--dpkgopt=force-unsafe-io)
 for path in /usr/share/{doc,locale,man,i18n} /usr/lib/udev/hwdb.d \
 	'/usr/lib/postgresql/*/lib/bitcode' '/usr/lib/*/lib'{LLVM,z3} \
@@ -102,7 +102,7 @@ mmdebstrap --quiet --variant=minbase \
 	--customize-hook="sh $work/customize.sh \"\$1\"" \
 	"${options[@]}" "$suite" "$work/root.tar" >/dev/null
 
-# Files keep their owners, whoever builds this.
+# Preserve file ownership, using fakeroot when not running as root.
 owners=(fakeroot --)
 ((EUID)) || owners=()
 "${owners[@]}" bash -euc '

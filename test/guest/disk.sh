@@ -1,13 +1,13 @@
 #!/bin/bash
-# Makes a disk image that a PC's BIOS boots: GRUB in the gap behind the master
-# boot record, one ext4 partition with a kernel, and, if wanted, an empty second
-# partition. Needs no privileges, no loop device and no mount.
+# Builds a BIOS-bootable disk image: GRUB in the post-MBR gap, an ext4 partition
+# with a kernel, and an optional empty second partition. Requires no privileges,
+# loop device or mount.
 #
 #   disk.sh OUTPUT ROOT MIB KERNEL INITRD CMDLINE [EXTRA_MIB]
 #
-# ROOT is a folder that becomes the first partition, of MIB MiB; KERNEL and
-# INITRD are files in it; CMDLINE is the kernel's. EXTRA_MIB is the size of the
-# second partition.
+# ROOT is the directory that populates the first partition, whose size is MIB MiB.
+# KERNEL and INITRD are paths within ROOT. CMDLINE is the kernel command line.
+# EXTRA_MIB is the size of the second partition.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -18,8 +18,8 @@ gap=1 # MiB before the first partition
 work=$(mktemp -d)
 trap 'rm -rf "$work" "$output.new"' EXIT
 
-# GRUB's own part: what it does is fixed, so that it needs no file system but
-# this one and shows no menu.
+# Embed the configuration in the GRUB core image, so that GRUB boots without a menu
+# and reads only this file system.
 cat >"$work/grub.cfg" <<EOF
 linux (hd0,msdos1)/$kernel $cmdline
 initrd (hd0,msdos1)/$initrd
@@ -32,7 +32,7 @@ if (($(stat -c %s "$work/core.img") > gap * 1048576 - 512)); then
 	exit 1
 fi
 
-# Whole or not at all.
+# Write to a temporary file and rename it, so that the output appears atomically.
 disk=$output.new
 truncate -s $(((gap + mib + extra) * 1048576)) "$disk"
 {
@@ -42,8 +42,8 @@ truncate -s $(((gap + mib + extra) * 1048576)) "$disk"
 		echo "start=$((gap + mib))MiB, size=${extra}MiB, type=da"
 	fi
 } | sfdisk --quiet "$disk"
-# The record's code loads the core from the sector behind it, which is where
-# its own tables say it is.
+# By default, the MBR boot code loads the core image from sector 1, so neither
+# image needs patching.
 dd if=$grub/boot.img of="$disk" bs=440 count=1 conv=notrunc status=none
 dd if="$work/core.img" of="$disk" bs=512 seek=1 conv=notrunc status=none
 mkfs.ext4 -q -d "$root" -E offset=$((gap * 1048576)) -F "$disk" "${mib}M"

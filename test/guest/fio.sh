@@ -1,12 +1,12 @@
 #!/bin/bash
-# Builds the disk image of a Debian with fio. It runs nothing but the lines that come at its serial port, and says
-# "ready" before each.
+# Builds a Debian disk image with fio. The guest only executes command lines read from its serial port, and prints
+# "ready" before reading each line.
 #
 #   fio.sh OUTPUT
 set -euo pipefail
 
 output=$1
-# One that is newer than this stays.
+# Skip the build if the output is up to date with this script.
 if [[ -e $output && ! $0 -nt $output ]]; then
 	exit 0
 fi

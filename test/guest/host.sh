@@ -1,11 +1,11 @@
 #!/bin/bash
-# Builds an initial file system in which a Debian kernel runs a script as on a host:
-# with busybox, programs of this host's, and modules.
+# Builds an initramfs that runs a script under a Debian kernel in a host-like environment,
+# with busybox, kernel modules and programs copied from this host.
 #
 #   host.sh OUTPUT KERNEL SCRIPT PROGRAM...
 #
-# KERNEL is a folder that kernel.sh has made. Programs keep their names, and what
-# they need is found as here.
+# KERNEL is a directory created by kernel.sh. Programs are copied to /bin, and their
+# shared libraries keep the same paths as on this host.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 

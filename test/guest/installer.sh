@@ -1,7 +1,7 @@
 #!/bin/bash
-# Builds a CD that installs the tiny guest of tiny.sh onto the first disk that it finds, as old
-# systems are: by Debian's ordinary kernel, with drivers for what computers have, and none for
-# virtual machines.
+# Builds an ISO image that installs the tiny guest (see tiny.sh) on the first disk found. The
+# guest simulates a legacy system: it has Debian's generic kernel with drivers for physical
+# hardware and no virtio drivers.
 #
 #   installer.sh OUTPUT
 set -euo pipefail
@@ -22,7 +22,7 @@ busybox=$work/debian/bin/busybox
 [[ -e $busybox ]] || busybox=$work/debian/usr/bin/busybox
 disks=(ata_piix ahci sym53c8xx nvme sd_mod)
 
-initial() { # initial FOLDER OUTPUT: packs an initial file system, with busybox in it
+initial() { # initial FOLDER OUTPUT: adds busybox and packs an initramfs
 	mkdir -p "$1"/{bin,dev,etc,proc,run,sys,www,cd}
 	cp "$busybox" "$1/bin/busybox"
 	ln -s ../bin/busybox "$1/bin/sh"

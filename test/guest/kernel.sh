@@ -1,5 +1,5 @@
 #!/bin/bash
-# Unpacks Debian's cloud kernel into a folder, as it would be installed below /.
+# Extracts Debian's cloud kernel package into a directory, with paths relative to /.
 #
 #   kernel.sh OUTPUT
 set -euo pipefail

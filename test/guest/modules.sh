@@ -1,17 +1,17 @@
 #!/bin/bash
-# Copies modules of a Debian kernel, and those that they need, so that they can be
-# loaded in the order of their names. What the kernel has built in is no module.
+# Copies Debian kernel modules and their dependencies, numbered so that file name
+# order is a valid load order. Built-in modules are skipped.
 #
 #   modules.sh KERNEL FOLDER MODULE...
 #
-# KERNEL is a folder that the kernel's package was unpacked to.
+# KERNEL is the directory into which the kernel package was extracted.
 set -euo pipefail
 
 kernel=$1 folder=$2
 shift 2
 mkdir -p "$folder"
 
-unpack() { # unpack FILE: a module as the kernel wants it
+unpack() { # unpack FILE: writes the uncompressed module to standard output
 	case $1 in
 	*.xz) xz -dc "$1" ;;
 	*) cat "$1" ;;

@@ -1,10 +1,10 @@
 #!/bin/bash
-# Unpacks Debian packages into a folder, without installing them.
+# Extracts Debian packages into a directory without installing them.
 #
 #   packages.sh FOLDER PACKAGE...
 #
-# A package that only depends on one of a newer name (linux-image-cloud-amd64)
-# is followed to that one.
+# A kernel metapackage such as linux-image-cloud-amd64 is resolved to the
+# versioned package that it depends on.
 set -euo pipefail
 
 folder=$1

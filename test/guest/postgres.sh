@@ -1,11 +1,11 @@
 #!/bin/bash
-# Builds an image of a program: PostgreSQL with what it needs of Debian, as a tarball.
+# Builds an app image as a tarball: PostgreSQL on a minimal Debian.
 #
 #   postgres.sh OUTPUT
 set -euo pipefail
 
 output=$1
-# One that is newer than this stays.
+# Skip the build if the output is up to date with this script.
 if [[ -e $output && ! $0 -nt $output ]]; then
 	exit 0
 fi
@@ -35,8 +35,8 @@ exec "$bin/postgres" -D $data -c listen_addresses='*' -c unix_socket_directories
 EOF
 chmod 755 "$work/serve"
 
-# Without what it does not need, such as its compiler: each byte is written to several servers. The
-# power may fail while this is built.
+# Exclude unneeded files such as the JIT compiler, because the image is replicated to several
+# servers. Skip fsync, because the build need not be crash-safe.
 options=(--dpkgopt=force-unsafe-io)
 for path in /usr/share/{doc,locale,man,i18n} '/usr/lib/postgresql/*/lib/bitcode' '/usr/lib/*/lib'{LLVM,z3} /usr/lib/llvm; do
 	options+=(--dpkgopt="path-exclude=$path*")

@@ -1,7 +1,7 @@
 #!/bin/bash
-# Builds the disk image of a tiny Linux that counts: Debian's cloud kernel and
-# busybox. Each number is on its disk, fsynced, before it is told, on the serial
-# console and over HTTP on port 80.
+# Builds the disk image of the tiny guest: Debian's cloud kernel, busybox and a
+# counter. Each counter value is fsynced to disk before it is published on the
+# serial console and over HTTP on port 80.
 #
 #   tiny.sh OUTPUT
 set -euo pipefail
@@ -9,7 +9,7 @@ PATH=$PATH:/usr/sbin:/sbin
 
 output=$1
 here=$(cd "$(dirname "$0")" && pwd)
-# One that is newer than what it is made by stays.
+# Skip the build if the output is newer than its sources.
 if [[ -e $output && -z $(find "$here" -newer "$output") ]]; then
 	exit 0
 fi
@@ -20,7 +20,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 "$here/packages.sh" "$work/debian" linux-image-cloud-amd64 busybox-static
 
-# The initial file system is all that there is.
+# The guest runs entirely from its initramfs.
 init=$work/init
 mkdir -p "$init"/{bin,dev,etc,proc,run,sys,www}
 busybox=$work/debian/bin/busybox

@@ -1,18 +1,18 @@
 #!/bin/bash
-# Builds a disk image of the tiny Linux that counts as UEFI boots it: an EFI system
-# partition with GRUB, the kernel and its initial file system, and nothing that a
-# PC's BIOS finds. All are as Debian has signed them. It also has this host's efibootmgr
-# and tpm2-tools. Needs no privileges.
+# Builds a UEFI-only disk image of the tiny guest: an EFI system partition with
+# shim, GRUB, the kernel and the initramfs. The boot loaders and the kernel are signed
+# by Debian. The initramfs includes this host's efibootmgr and tpm2-tools.
+# Requires no privileges.
 #
 #   uefi.sh OUTPUT TINY
 #
-# TINY is the image that tiny.sh has built.
+# TINY is the image built by tiny.sh.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
 output=$1 tiny=$2
 here=$(cd "$(dirname "$0")" && pwd)
-# One that is newer than what it is made of stays.
+# Skip the build if the output is newer than its sources.
 if [[ -e $output && -z $(find "$here" "$tiny" -newer "$output") ]]; then
 	exit 0
 fi
@@ -56,6 +56,6 @@ printf 'label: dos\nstart=%dMiB, size=%dMiB, type=ef\nstart=%dMiB, size=%dMiB, t
 	$gap $esp $((gap + esp)) $extra | sfdisk --quiet "$work/disk"
 dd if="$work/esp" of="$work/disk" bs=1M seek=$gap conv=notrunc,sparse status=none
 
-# Whole or not at all.
+# Write to a temporary file and rename it, so that the output appears atomically.
 cp --sparse=always "$work/disk" "$output.new"
 mv "$output.new" "$output"

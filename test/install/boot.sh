@@ -1,10 +1,10 @@
 #!/bin/bash
-# Starts systemd of a root in namespaces of its own. It becomes the container's
-# first process: who ends it ends the whole server, as a power cut does.
+# Boots systemd from a root file system in new namespaces. systemd is PID 1 of the
+# container, so killing it stops the whole server, which simulates a power failure.
 #
 #   boot.sh ROOT
 #
-# /proc/sys and /sys are read-only, so that it leaves this host's kernel alone.
+# /proc/sys and /sys are read-only so that the container cannot change the host's kernel settings.
 set -euo pipefail
 root=$1
 name=argon-install-$$

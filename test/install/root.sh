@@ -1,6 +1,6 @@
 #!/bin/bash
-# Makes the root of a plain Debian 12 server: what the installer puts on every
-# host, and nothing else.
+# Builds the root file system of a minimal Debian 12 server, with only the packages
+# that the Debian installer always installs.
 #
 #   root.sh DIRECTORY
 set -euo pipefail

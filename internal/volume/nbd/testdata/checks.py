@@ -1,5 +1,5 @@
-# Checks of the server by libnbd, for nbdsh: TestNbdsh calls the functions, each
-# on a device of its own, of zeros, 4 MiB, that is served as "disk".
+# libnbd checks of the NBD server, run in nbdsh. TestNbdsh calls each function with
+# its own zero-filled 4 MiB device, exported as "disk".
 
 import errno
 import nbd
@@ -192,7 +192,7 @@ def refuses(socket):
         fails(h.zero, errno.EINVAL, 100, 512)
         fails(h.zero, errno.ENOTSUP, 512, 0, nbd.CMD_FLAG_FAST_ZERO | nbd.CMD_FLAG_NO_HOLE)
         fails(h.cache, errno.EINVAL, 512, 0)
-        # After all that, both still understand each other.
+        # The connection is still usable after the rejected requests.
         h.pwrite(b"y" * 512, 0)
         assert h.pread(512, 0) == b"y" * 512
         assert h.pread(512, SIZE - 512) == bytes(512)
