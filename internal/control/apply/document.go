@@ -12,12 +12,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"regexp"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+	yamlv3 "gopkg.in/yaml.v3"
 	"sigs.k8s.io/yaml"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -47,7 +49,8 @@ func (d *Document) String() string { return d.Kind + " " + d.Name }
 // Sizes parses a human-readable size into bytes.
 type Sizes func(string) (uint64, error)
 
-var separator = regexp.MustCompile(`(?m)^---(?:[ \t].*)?\r?$`)
+// separator matches the start of a document, whose content may follow on the same line.
+var separator = regexp.MustCompile(`(?m)^---(?:[ \t]+|\r?$)`)
 
 // Read parses the documents of a file. The error lists every invalid document.
 func Read(file string, data []byte, sizes Sizes) (list []*Document, err error) {
@@ -85,11 +88,28 @@ func blank(part []byte) bool {
 	return true
 }
 
+// checkSingle rejects text after the first YAML document. The decoder ignores such text, so the
+// resources in it would be pruned.
+func checkSingle(text []byte) error {
+	var node yamlv3.Node
+	documents := yamlv3.NewDecoder(bytes.NewReader(text))
+	if err := documents.Decode(&node); err != nil {
+		return err
+	}
+	if err := documents.Decode(&node); !errors.Is(err, io.EOF) {
+		return errors.New(`unexpected text after the end of the document: separate documents with a "---" line`)
+	}
+	return nil
+}
+
 func readOne(text []byte, sizes Sizes) (*Document, error) {
 	var data []byte
 	err := checkAliases(text)
 	if err == nil {
 		data, err = yaml.YAMLToJSONStrict(text)
+	}
+	if err == nil {
+		err = checkSingle(text)
 	}
 	if err != nil {
 		return nil, errors.New(strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " "))

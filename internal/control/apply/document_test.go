@@ -1,0 +1,30 @@
+package apply
+
+import (
+	"strings"
+	"testing"
+)
+
+// A document that Read skipped without an error would be pruned.
+func TestReadSkipsNoDocument(t *testing.T) {
+	const a, b = "{kind: volume, name: a}", "{kind: volume, name: b}"
+	for _, text := range []string{
+		a + "\n--- " + b + "\n",
+		"--- " + a + "\r\n---\t" + b,
+		"--- # first\n" + a + "\n...\n--- # second\r\nkind: volume\r\nname: b\r\n...\n# end\n---",
+	} {
+		if list, err := Read("f", []byte(text), sizes); err != nil || len(list) != 2 {
+			t.Errorf("Read(%q) = %v, %v; want 2 documents", text, list, err)
+		}
+	}
+	for _, text := range []string{
+		a + "\n" + b + "\n",
+		a + "\n...\n" + b + "\n",
+		a + "\r---\r" + b + "\r",
+		"  kind: volume\n  name: a\nkind: volume\nname: b\n",
+	} {
+		if list, err := Read("f", []byte(text), sizes); err == nil || !strings.Contains(err.Error(), "after the end of the document") {
+			t.Errorf("Read(%q) = %v, %v; want an error about the second document", text, list, err)
+		}
+	}
+}
