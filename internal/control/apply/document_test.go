@@ -3,6 +3,8 @@ package apply
 import (
 	"strings"
 	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // A document that Read skipped without an error would be pruned.
@@ -25,6 +27,22 @@ func TestReadSkipsNoDocument(t *testing.T) {
 	} {
 		if list, err := Read("f", []byte(text), sizes); err == nil || !strings.Contains(err.Error(), "after the end of the document") {
 			t.Errorf("Read(%q) = %v, %v; want an error about the second document", text, list, err)
+		}
+	}
+}
+
+// An emptied file would otherwise have all its resources pruned.
+func TestPruneRefusesEmptyFile(t *testing.T) {
+	for _, content := range []string{"", "# nothing\n---\n"} {
+		_, err := Service{}.Prune(t.Context(), &argonv1.PruneRequest{
+			Selector: map[string]string{"stack": "shop"},
+			Files: []*argonv1.ManifestFile{
+				{Name: "a.yaml", Content: []byte("{kind: volume, name: a}")},
+				{Name: "b.yaml", Content: []byte(content)},
+			},
+		})
+		if err == nil || !strings.Contains(err.Error(), "b.yaml has no documents") {
+			t.Errorf("Prune with b.yaml = %q returned %v, want an error about the empty file", content, err)
 		}
 	}
 }

@@ -12,12 +12,16 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
 // Prune removes one resource, after checking that a new plan would still remove it.
 func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1.PruneResponse, error) {
 	if len(req.GetSelector()) == 0 {
 		return nil, ops.Invalidf("pruning requires a label selector")
+	}
+	if err := checkPrunable(req.GetFiles(), req.GetSelector()); err != nil {
+		return nil, err
 	}
 	desired, now, err := c.load(ctx, req.GetFiles())
 	if err != nil {
@@ -42,6 +46,20 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 		return nil, err
 	}
 	return &argonv1.PruneResponse{}, nil
+}
+
+// checkPrunable refuses to prune if a file has no documents. A failed template or download usually
+// leaves an empty file, and pruning would remove every resource that the file defined.
+func checkPrunable(files []*argonv1.ManifestFile, selector map[string]string) error {
+	if len(selector) == 0 {
+		return nil
+	}
+	for _, f := range files {
+		if list, err := Read(f.GetName(), f.GetContent(), bytesize.Parse); err == nil && len(list) == 0 {
+			return ops.Invalidf("prune: %s has no documents; delete the file if you want its resources removed", f.GetName())
+		}
+	}
+	return nil
 }
 
 // planPrune returns the removals for a selector, dependents first, and a warning for each matching

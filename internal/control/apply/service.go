@@ -94,6 +94,9 @@ func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile) ([]*Do
 
 // PlanApply returns the steps and removals that would make the cluster match the files.
 func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
+	if err := checkPrunable(req.GetFiles(), req.GetPruneSelector()); err != nil {
+		return nil, err
+	}
 	desired, now, err := c.load(ctx, req.GetFiles())
 	if err != nil {
 		return nil, err
