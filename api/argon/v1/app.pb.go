@@ -9,14 +9,13 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -731,26 +730,23 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_proto_rawDescData
 }
 
-var (
-	file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-	file_argon_v1_app_proto_msgTypes  = make([]protoimpl.MessageInfo, 6)
-	file_argon_v1_app_proto_goTypes   = []any{
-		OnUpdateFailure(0),            // 0: argon.v1.OnUpdateFailure
-		(*App)(nil),                   // 1: argon.v1.App
-		(*AppSpec)(nil),               // 2: argon.v1.AppSpec
-		(*Job)(nil),                   // 3: argon.v1.Job
-		(*AppVolume)(nil),             // 4: argon.v1.AppVolume
-		(*AppRevision)(nil),           // 5: argon.v1.AppRevision
-		nil,                           // 6: argon.v1.AppSpec.ServerLabelsEntry
-		(*Meta)(nil),                  // 7: argon.v1.Meta
-		DesiredState(0),               // 8: argon.v1.DesiredState
-		(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-		(*MachineSpec)(nil),           // 10: argon.v1.MachineSpec
-		(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
-		(*Storage)(nil),               // 12: argon.v1.Storage
-	}
-)
-
+var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_argon_v1_app_proto_goTypes = []any{
+	(OnUpdateFailure)(0),          // 0: argon.v1.OnUpdateFailure
+	(*App)(nil),                   // 1: argon.v1.App
+	(*AppSpec)(nil),               // 2: argon.v1.AppSpec
+	(*Job)(nil),                   // 3: argon.v1.Job
+	(*AppVolume)(nil),             // 4: argon.v1.AppVolume
+	(*AppRevision)(nil),           // 5: argon.v1.AppRevision
+	nil,                           // 6: argon.v1.AppSpec.ServerLabelsEntry
+	(*Meta)(nil),                  // 7: argon.v1.Meta
+	(DesiredState)(0),             // 8: argon.v1.DesiredState
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(*MachineSpec)(nil),           // 10: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
+	(*Storage)(nil),               // 12: argon.v1.Storage
+}
 var file_argon_v1_app_proto_depIdxs = []int32{
 	7,  // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
 	2,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec

@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -2033,49 +2032,46 @@ func file_argon_v1_app_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
-	file_argon_v1_app_service_proto_goTypes  = []any{
-		(*SignAppCertificateRequest)(nil),  // 0: argon.v1.SignAppCertificateRequest
-		(*SignAppCertificateResponse)(nil), // 1: argon.v1.SignAppCertificateResponse
-		(*AppView)(nil),                    // 2: argon.v1.AppView
-		(*CreateAppRequest)(nil),           // 3: argon.v1.CreateAppRequest
-		(*CreateAppResponse)(nil),          // 4: argon.v1.CreateAppResponse
-		(*ListAppsRequest)(nil),            // 5: argon.v1.ListAppsRequest
-		(*ListAppsResponse)(nil),           // 6: argon.v1.ListAppsResponse
-		(*GetAppRequest)(nil),              // 7: argon.v1.GetAppRequest
-		(*GetAppResponse)(nil),             // 8: argon.v1.GetAppResponse
-		(*WatchAppRequest)(nil),            // 9: argon.v1.WatchAppRequest
-		(*WatchAppResponse)(nil),           // 10: argon.v1.WatchAppResponse
-		(*SetAppRequest)(nil),              // 11: argon.v1.SetAppRequest
-		(*SetAppResponse)(nil),             // 12: argon.v1.SetAppResponse
-		(*RollBackAppRequest)(nil),         // 13: argon.v1.RollBackAppRequest
-		(*RollBackAppResponse)(nil),        // 14: argon.v1.RollBackAppResponse
-		(*StartAppRequest)(nil),            // 15: argon.v1.StartAppRequest
-		(*StartAppResponse)(nil),           // 16: argon.v1.StartAppResponse
-		(*StopAppRequest)(nil),             // 17: argon.v1.StopAppRequest
-		(*StopAppResponse)(nil),            // 18: argon.v1.StopAppResponse
-		(*RestartAppRequest)(nil),          // 19: argon.v1.RestartAppRequest
-		(*RestartAppResponse)(nil),         // 20: argon.v1.RestartAppResponse
-		(*RemoveAppRequest)(nil),           // 21: argon.v1.RemoveAppRequest
-		(*RemoveAppResponse)(nil),          // 22: argon.v1.RemoveAppResponse
-		(*ReadAppLogRequest)(nil),          // 23: argon.v1.ReadAppLogRequest
-		(*ReadAppLogResponse)(nil),         // 24: argon.v1.ReadAppLogResponse
-		(*ExecInAppRequest)(nil),           // 25: argon.v1.ExecInAppRequest
-		(*ExecInAppResponse)(nil),          // 26: argon.v1.ExecInAppResponse
-		(*CreateBusRequest)(nil),           // 27: argon.v1.CreateBusRequest
-		(*CreateBusResponse)(nil),          // 28: argon.v1.CreateBusResponse
-		nil,                                // 29: argon.v1.CreateAppRequest.LabelsEntry
-		nil,                                // 30: argon.v1.SetAppRequest.LabelsEntry
-		nil,                                // 31: argon.v1.ReadAppLogRequest.InstanceSinceEntry
-		(*ExecInAppRequest_Start)(nil),     // 32: argon.v1.ExecInAppRequest.Start
-		(*App)(nil),                        // 33: argon.v1.App
-		(*MachineView)(nil),                // 34: argon.v1.MachineView
-		(*timestamppb.Timestamp)(nil),      // 35: google.protobuf.Timestamp
-		(*AppSpec)(nil),                    // 36: argon.v1.AppSpec
-	}
-)
-
+var file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_argon_v1_app_service_proto_goTypes = []any{
+	(*SignAppCertificateRequest)(nil),  // 0: argon.v1.SignAppCertificateRequest
+	(*SignAppCertificateResponse)(nil), // 1: argon.v1.SignAppCertificateResponse
+	(*AppView)(nil),                    // 2: argon.v1.AppView
+	(*CreateAppRequest)(nil),           // 3: argon.v1.CreateAppRequest
+	(*CreateAppResponse)(nil),          // 4: argon.v1.CreateAppResponse
+	(*ListAppsRequest)(nil),            // 5: argon.v1.ListAppsRequest
+	(*ListAppsResponse)(nil),           // 6: argon.v1.ListAppsResponse
+	(*GetAppRequest)(nil),              // 7: argon.v1.GetAppRequest
+	(*GetAppResponse)(nil),             // 8: argon.v1.GetAppResponse
+	(*WatchAppRequest)(nil),            // 9: argon.v1.WatchAppRequest
+	(*WatchAppResponse)(nil),           // 10: argon.v1.WatchAppResponse
+	(*SetAppRequest)(nil),              // 11: argon.v1.SetAppRequest
+	(*SetAppResponse)(nil),             // 12: argon.v1.SetAppResponse
+	(*RollBackAppRequest)(nil),         // 13: argon.v1.RollBackAppRequest
+	(*RollBackAppResponse)(nil),        // 14: argon.v1.RollBackAppResponse
+	(*StartAppRequest)(nil),            // 15: argon.v1.StartAppRequest
+	(*StartAppResponse)(nil),           // 16: argon.v1.StartAppResponse
+	(*StopAppRequest)(nil),             // 17: argon.v1.StopAppRequest
+	(*StopAppResponse)(nil),            // 18: argon.v1.StopAppResponse
+	(*RestartAppRequest)(nil),          // 19: argon.v1.RestartAppRequest
+	(*RestartAppResponse)(nil),         // 20: argon.v1.RestartAppResponse
+	(*RemoveAppRequest)(nil),           // 21: argon.v1.RemoveAppRequest
+	(*RemoveAppResponse)(nil),          // 22: argon.v1.RemoveAppResponse
+	(*ReadAppLogRequest)(nil),          // 23: argon.v1.ReadAppLogRequest
+	(*ReadAppLogResponse)(nil),         // 24: argon.v1.ReadAppLogResponse
+	(*ExecInAppRequest)(nil),           // 25: argon.v1.ExecInAppRequest
+	(*ExecInAppResponse)(nil),          // 26: argon.v1.ExecInAppResponse
+	(*CreateBusRequest)(nil),           // 27: argon.v1.CreateBusRequest
+	(*CreateBusResponse)(nil),          // 28: argon.v1.CreateBusResponse
+	nil,                                // 29: argon.v1.CreateAppRequest.LabelsEntry
+	nil,                                // 30: argon.v1.SetAppRequest.LabelsEntry
+	nil,                                // 31: argon.v1.ReadAppLogRequest.InstanceSinceEntry
+	(*ExecInAppRequest_Start)(nil),     // 32: argon.v1.ExecInAppRequest.Start
+	(*App)(nil),                        // 33: argon.v1.App
+	(*MachineView)(nil),                // 34: argon.v1.MachineView
+	(*timestamppb.Timestamp)(nil),      // 35: google.protobuf.Timestamp
+	(*AppSpec)(nil),                    // 36: argon.v1.AppSpec
+}
 var file_argon_v1_app_service_proto_depIdxs = []int32{
 	33, // 0: argon.v1.AppView.app:type_name -> argon.v1.App
 	34, // 1: argon.v1.AppView.instances:type_name -> argon.v1.MachineView

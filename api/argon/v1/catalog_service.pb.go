@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -347,18 +346,15 @@ func file_argon_v1_catalog_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_catalog_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_catalog_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-	file_argon_v1_catalog_service_proto_goTypes  = []any{
-		(*FollowCatalogRequest)(nil),  // 0: argon.v1.FollowCatalogRequest
-		(*KnownServers)(nil),          // 1: argon.v1.KnownServers
-		(*FollowCatalogResponse)(nil), // 2: argon.v1.FollowCatalogResponse
-		(*CatalogRecord)(nil),         // 3: argon.v1.CatalogRecord
-		(*Cluster)(nil),               // 4: argon.v1.Cluster
-		(*durationpb.Duration)(nil),   // 5: google.protobuf.Duration
-	}
-)
-
+var file_argon_v1_catalog_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_argon_v1_catalog_service_proto_goTypes = []any{
+	(*FollowCatalogRequest)(nil),  // 0: argon.v1.FollowCatalogRequest
+	(*KnownServers)(nil),          // 1: argon.v1.KnownServers
+	(*FollowCatalogResponse)(nil), // 2: argon.v1.FollowCatalogResponse
+	(*CatalogRecord)(nil),         // 3: argon.v1.CatalogRecord
+	(*Cluster)(nil),               // 4: argon.v1.Cluster
+	(*durationpb.Duration)(nil),   // 5: google.protobuf.Duration
+}
 var file_argon_v1_catalog_service_proto_depIdxs = []int32{
 	1, // 0: argon.v1.FollowCatalogRequest.known_servers:type_name -> argon.v1.KnownServers
 	3, // 1: argon.v1.FollowCatalogResponse.records:type_name -> argon.v1.CatalogRecord

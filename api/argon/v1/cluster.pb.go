@@ -9,14 +9,13 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -968,26 +967,23 @@ func file_argon_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_proto_rawDescData
 }
 
-var (
-	file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-	file_argon_v1_cluster_proto_msgTypes  = make([]protoimpl.MessageInfo, 7)
-	file_argon_v1_cluster_proto_goTypes   = []any{
-		Balance(0),                    // 0: argon.v1.Balance
-		(*Cluster)(nil),               // 1: argon.v1.Cluster
-		(*CaRotation)(nil),            // 2: argon.v1.CaRotation
-		(*AppEtcd)(nil),               // 3: argon.v1.AppEtcd
-		(*AppEtcdMember)(nil),         // 4: argon.v1.AppEtcdMember
-		(*Settings)(nil),              // 5: argon.v1.Settings
-		(*Token)(nil),                 // 6: argon.v1.Token
-		(*ClientCertificate)(nil),     // 7: argon.v1.ClientCertificate
-		(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-		(*SecretValue)(nil),           // 9: argon.v1.SecretValue
-		(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
-		CpuLevel(0),                   // 11: argon.v1.CpuLevel
-		Role(0),                       // 12: argon.v1.Role
-	}
-)
-
+var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_argon_v1_cluster_proto_goTypes = []any{
+	(Balance)(0),                  // 0: argon.v1.Balance
+	(*Cluster)(nil),               // 1: argon.v1.Cluster
+	(*CaRotation)(nil),            // 2: argon.v1.CaRotation
+	(*AppEtcd)(nil),               // 3: argon.v1.AppEtcd
+	(*AppEtcdMember)(nil),         // 4: argon.v1.AppEtcdMember
+	(*Settings)(nil),              // 5: argon.v1.Settings
+	(*Token)(nil),                 // 6: argon.v1.Token
+	(*ClientCertificate)(nil),     // 7: argon.v1.ClientCertificate
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*SecretValue)(nil),           // 9: argon.v1.SecretValue
+	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
+	(CpuLevel)(0),                 // 11: argon.v1.CpuLevel
+	(Role)(0),                     // 12: argon.v1.Role
+}
 var file_argon_v1_cluster_proto_depIdxs = []int32{
 	8,  // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
 	5,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings

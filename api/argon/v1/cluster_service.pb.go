@@ -10,15 +10,14 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -3443,72 +3442,69 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-	file_argon_v1_cluster_service_proto_msgTypes  = make([]protoimpl.MessageInfo, 46)
-	file_argon_v1_cluster_service_proto_goTypes   = []any{
-		ClusterState(0),                        // 0: argon.v1.ClusterState
-		SurvivabilityLimit(0),                  // 1: argon.v1.SurvivabilityLimit
-		(*CatalogUsage)(nil),                   // 2: argon.v1.CatalogUsage
-		(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
-		(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
-		(*InitRequest)(nil),                    // 5: argon.v1.InitRequest
-		(*InitResponse)(nil),                   // 6: argon.v1.InitResponse
-		(*JoinRequest)(nil),                    // 7: argon.v1.JoinRequest
-		(*JoinResponse)(nil),                   // 8: argon.v1.JoinResponse
-		(*AdmitRequest)(nil),                   // 9: argon.v1.AdmitRequest
-		(*AdmitResponse)(nil),                  // 10: argon.v1.AdmitResponse
-		(*RenewCertificateRequest)(nil),        // 11: argon.v1.RenewCertificateRequest
-		(*RenewCertificateResponse)(nil),       // 12: argon.v1.RenewCertificateResponse
-		(*RotateCaRequest)(nil),                // 13: argon.v1.RotateCaRequest
-		(*RotateCaResponse)(nil),               // 14: argon.v1.RotateCaResponse
-		(*BackupClusterRequest)(nil),           // 15: argon.v1.BackupClusterRequest
-		(*BackupClusterResponse)(nil),          // 16: argon.v1.BackupClusterResponse
-		(*StatusRequest)(nil),                  // 17: argon.v1.StatusRequest
-		(*StatusResponse)(nil),                 // 18: argon.v1.StatusResponse
-		(*Survivability)(nil),                  // 19: argon.v1.Survivability
-		(*SpareCapacity)(nil),                  // 20: argon.v1.SpareCapacity
-		(*CreateTokenRequest)(nil),             // 21: argon.v1.CreateTokenRequest
-		(*CreateTokenResponse)(nil),            // 22: argon.v1.CreateTokenResponse
-		(*ListTokensRequest)(nil),              // 23: argon.v1.ListTokensRequest
-		(*ListTokensResponse)(nil),             // 24: argon.v1.ListTokensResponse
-		(*DeleteTokenRequest)(nil),             // 25: argon.v1.DeleteTokenRequest
-		(*DeleteTokenResponse)(nil),            // 26: argon.v1.DeleteTokenResponse
-		(*IssueClientCertificateRequest)(nil),  // 27: argon.v1.IssueClientCertificateRequest
-		(*IssueClientCertificateResponse)(nil), // 28: argon.v1.IssueClientCertificateResponse
-		(*ListClientsRequest)(nil),             // 29: argon.v1.ListClientsRequest
-		(*ListClientsResponse)(nil),            // 30: argon.v1.ListClientsResponse
-		(*RevokeClientRequest)(nil),            // 31: argon.v1.RevokeClientRequest
-		(*RevokeClientResponse)(nil),           // 32: argon.v1.RevokeClientResponse
-		(*ShowBalanceRequest)(nil),             // 33: argon.v1.ShowBalanceRequest
-		(*ShowBalanceResponse)(nil),            // 34: argon.v1.ShowBalanceResponse
-		(*BalanceServer)(nil),                  // 35: argon.v1.BalanceServer
-		(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
-		(*RunBalanceRequest)(nil),              // 37: argon.v1.RunBalanceRequest
-		(*RunBalanceResponse)(nil),             // 38: argon.v1.RunBalanceResponse
-		(*CheckUpgradeRequest)(nil),            // 39: argon.v1.CheckUpgradeRequest
-		(*CheckUpgradeResponse)(nil),           // 40: argon.v1.CheckUpgradeResponse
-		(*SimulateRequest)(nil),                // 41: argon.v1.SimulateRequest
-		(*SimulateResponse)(nil),               // 42: argon.v1.SimulateResponse
-		(*GetSupportBundleRequest)(nil),        // 43: argon.v1.GetSupportBundleRequest
-		(*GetSupportBundleResponse)(nil),       // 44: argon.v1.GetSupportBundleResponse
-		(*CheckUpgradeResponse_Step)(nil),      // 45: argon.v1.CheckUpgradeResponse.Step
-		(*SimulateResponse_Summary)(nil),       // 46: argon.v1.SimulateResponse.Summary
-		(*SimulateResponse_Problem)(nil),       // 47: argon.v1.SimulateResponse.Problem
-		(*Settings)(nil),                       // 48: argon.v1.Settings
-		(*fieldmaskpb.FieldMask)(nil),          // 49: google.protobuf.FieldMask
-		(*Cluster)(nil),                        // 50: argon.v1.Cluster
-		(*Server)(nil),                         // 51: argon.v1.Server
-		Role(0),                                // 52: argon.v1.Role
-		(*ServerView)(nil),                     // 53: argon.v1.ServerView
-		(*durationpb.Duration)(nil),            // 54: google.protobuf.Duration
-		(*Token)(nil),                          // 55: argon.v1.Token
-		(*ClientCertificate)(nil),              // 56: argon.v1.ClientCertificate
-		Balance(0),                             // 57: argon.v1.Balance
-		(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
-	}
-)
-
+var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_argon_v1_cluster_service_proto_goTypes = []any{
+	(ClusterState)(0),                      // 0: argon.v1.ClusterState
+	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
+	(*CatalogUsage)(nil),                   // 2: argon.v1.CatalogUsage
+	(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
+	(*InitRequest)(nil),                    // 5: argon.v1.InitRequest
+	(*InitResponse)(nil),                   // 6: argon.v1.InitResponse
+	(*JoinRequest)(nil),                    // 7: argon.v1.JoinRequest
+	(*JoinResponse)(nil),                   // 8: argon.v1.JoinResponse
+	(*AdmitRequest)(nil),                   // 9: argon.v1.AdmitRequest
+	(*AdmitResponse)(nil),                  // 10: argon.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),        // 11: argon.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),       // 12: argon.v1.RenewCertificateResponse
+	(*RotateCaRequest)(nil),                // 13: argon.v1.RotateCaRequest
+	(*RotateCaResponse)(nil),               // 14: argon.v1.RotateCaResponse
+	(*BackupClusterRequest)(nil),           // 15: argon.v1.BackupClusterRequest
+	(*BackupClusterResponse)(nil),          // 16: argon.v1.BackupClusterResponse
+	(*StatusRequest)(nil),                  // 17: argon.v1.StatusRequest
+	(*StatusResponse)(nil),                 // 18: argon.v1.StatusResponse
+	(*Survivability)(nil),                  // 19: argon.v1.Survivability
+	(*SpareCapacity)(nil),                  // 20: argon.v1.SpareCapacity
+	(*CreateTokenRequest)(nil),             // 21: argon.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),            // 22: argon.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),              // 23: argon.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),             // 24: argon.v1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),             // 25: argon.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),            // 26: argon.v1.DeleteTokenResponse
+	(*IssueClientCertificateRequest)(nil),  // 27: argon.v1.IssueClientCertificateRequest
+	(*IssueClientCertificateResponse)(nil), // 28: argon.v1.IssueClientCertificateResponse
+	(*ListClientsRequest)(nil),             // 29: argon.v1.ListClientsRequest
+	(*ListClientsResponse)(nil),            // 30: argon.v1.ListClientsResponse
+	(*RevokeClientRequest)(nil),            // 31: argon.v1.RevokeClientRequest
+	(*RevokeClientResponse)(nil),           // 32: argon.v1.RevokeClientResponse
+	(*ShowBalanceRequest)(nil),             // 33: argon.v1.ShowBalanceRequest
+	(*ShowBalanceResponse)(nil),            // 34: argon.v1.ShowBalanceResponse
+	(*BalanceServer)(nil),                  // 35: argon.v1.BalanceServer
+	(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
+	(*RunBalanceRequest)(nil),              // 37: argon.v1.RunBalanceRequest
+	(*RunBalanceResponse)(nil),             // 38: argon.v1.RunBalanceResponse
+	(*CheckUpgradeRequest)(nil),            // 39: argon.v1.CheckUpgradeRequest
+	(*CheckUpgradeResponse)(nil),           // 40: argon.v1.CheckUpgradeResponse
+	(*SimulateRequest)(nil),                // 41: argon.v1.SimulateRequest
+	(*SimulateResponse)(nil),               // 42: argon.v1.SimulateResponse
+	(*GetSupportBundleRequest)(nil),        // 43: argon.v1.GetSupportBundleRequest
+	(*GetSupportBundleResponse)(nil),       // 44: argon.v1.GetSupportBundleResponse
+	(*CheckUpgradeResponse_Step)(nil),      // 45: argon.v1.CheckUpgradeResponse.Step
+	(*SimulateResponse_Summary)(nil),       // 46: argon.v1.SimulateResponse.Summary
+	(*SimulateResponse_Problem)(nil),       // 47: argon.v1.SimulateResponse.Problem
+	(*Settings)(nil),                       // 48: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 49: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 50: argon.v1.Cluster
+	(*Server)(nil),                         // 51: argon.v1.Server
+	(Role)(0),                              // 52: argon.v1.Role
+	(*ServerView)(nil),                     // 53: argon.v1.ServerView
+	(*durationpb.Duration)(nil),            // 54: google.protobuf.Duration
+	(*Token)(nil),                          // 55: argon.v1.Token
+	(*ClientCertificate)(nil),              // 56: argon.v1.ClientCertificate
+	(Balance)(0),                           // 57: argon.v1.Balance
+	(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
+}
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	48, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
 	49, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask

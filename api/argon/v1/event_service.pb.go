@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -364,18 +363,15 @@ func file_argon_v1_event_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_event_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_event_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-	file_argon_v1_event_service_proto_goTypes  = []any{
-		(*ListEventsRequest)(nil),     // 0: argon.v1.ListEventsRequest
-		(*ListEventsResponse)(nil),    // 1: argon.v1.ListEventsResponse
-		(*WatchEventsRequest)(nil),    // 2: argon.v1.WatchEventsRequest
-		(*WatchEventsResponse)(nil),   // 3: argon.v1.WatchEventsResponse
-		(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
-		(*Event)(nil),                 // 5: argon.v1.Event
-	}
-)
-
+var file_argon_v1_event_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_argon_v1_event_service_proto_goTypes = []any{
+	(*ListEventsRequest)(nil),     // 0: argon.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 1: argon.v1.ListEventsResponse
+	(*WatchEventsRequest)(nil),    // 2: argon.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),   // 3: argon.v1.WatchEventsResponse
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+	(*Event)(nil),                 // 5: argon.v1.Event
+}
 var file_argon_v1_event_service_proto_depIdxs = []int32{
 	4, // 0: argon.v1.ListEventsRequest.since:type_name -> google.protobuf.Timestamp
 	4, // 1: argon.v1.ListEventsRequest.until:type_name -> google.protobuf.Timestamp

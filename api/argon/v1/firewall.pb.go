@@ -9,12 +9,11 @@
 package argonv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -495,20 +494,17 @@ func file_argon_v1_firewall_proto_rawDescGZIP() []byte {
 	return file_argon_v1_firewall_proto_rawDescData
 }
 
-var (
-	file_argon_v1_firewall_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-	file_argon_v1_firewall_proto_msgTypes  = make([]protoimpl.MessageInfo, 4)
-	file_argon_v1_firewall_proto_goTypes   = []any{
-		FirewallAction(0),        // 0: argon.v1.FirewallAction
-		FirewallProtocol(0),      // 1: argon.v1.FirewallProtocol
-		(*FirewallRule)(nil),     // 2: argon.v1.FirewallRule
-		(*FirewallRuleSpec)(nil), // 3: argon.v1.FirewallRuleSpec
-		(*FirewallPeer)(nil),     // 4: argon.v1.FirewallPeer
-		(*PortRange)(nil),        // 5: argon.v1.PortRange
-		(*Meta)(nil),             // 6: argon.v1.Meta
-	}
-)
-
+var file_argon_v1_firewall_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_firewall_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_argon_v1_firewall_proto_goTypes = []any{
+	(FirewallAction)(0),      // 0: argon.v1.FirewallAction
+	(FirewallProtocol)(0),    // 1: argon.v1.FirewallProtocol
+	(*FirewallRule)(nil),     // 2: argon.v1.FirewallRule
+	(*FirewallRuleSpec)(nil), // 3: argon.v1.FirewallRuleSpec
+	(*FirewallPeer)(nil),     // 4: argon.v1.FirewallPeer
+	(*PortRange)(nil),        // 5: argon.v1.PortRange
+	(*Meta)(nil),             // 6: argon.v1.Meta
+}
 var file_argon_v1_firewall_proto_depIdxs = []int32{
 	6, // 0: argon.v1.FirewallRule.meta:type_name -> argon.v1.Meta
 	3, // 1: argon.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec

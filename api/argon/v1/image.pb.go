@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -341,18 +340,15 @@ func file_argon_v1_image_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_proto_rawDescData
 }
 
-var (
-	file_argon_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
-	file_argon_v1_image_proto_goTypes  = []any{
-		(*Image)(nil),                 // 0: argon.v1.Image
-		(*MachineHints)(nil),          // 1: argon.v1.MachineHints
-		(*ImageCopy)(nil),             // 2: argon.v1.ImageCopy
-		(*Meta)(nil),                  // 3: argon.v1.Meta
-		Firmware(0),                   // 4: argon.v1.Firmware
-		(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
-	}
-)
-
+var file_argon_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_argon_v1_image_proto_goTypes = []any{
+	(*Image)(nil),                 // 0: argon.v1.Image
+	(*MachineHints)(nil),          // 1: argon.v1.MachineHints
+	(*ImageCopy)(nil),             // 2: argon.v1.ImageCopy
+	(*Meta)(nil),                  // 3: argon.v1.Meta
+	(Firmware)(0),                 // 4: argon.v1.Firmware
+	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+}
 var file_argon_v1_image_proto_depIdxs = []int32{
 	3, // 0: argon.v1.Image.meta:type_name -> argon.v1.Meta
 	2, // 1: argon.v1.Image.copies:type_name -> argon.v1.ImageCopy

@@ -9,12 +9,11 @@
 package argonv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -973,28 +972,25 @@ func file_argon_v1_image_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
-	file_argon_v1_image_service_proto_goTypes  = []any{
-		(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
-		(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
-		(*ListImagesRequest)(nil),         // 2: argon.v1.ListImagesRequest
-		(*ListImagesResponse)(nil),        // 3: argon.v1.ListImagesResponse
-		(*GetImageRequest)(nil),           // 4: argon.v1.GetImageRequest
-		(*GetImageResponse)(nil),          // 5: argon.v1.GetImageResponse
-		(*SetImageRequest)(nil),           // 6: argon.v1.SetImageRequest
-		(*SetImageResponse)(nil),          // 7: argon.v1.SetImageResponse
-		(*RemoveImageRequest)(nil),        // 8: argon.v1.RemoveImageRequest
-		(*RemoveImageResponse)(nil),       // 9: argon.v1.RemoveImageResponse
-		(*FetchImageRequest)(nil),         // 10: argon.v1.FetchImageRequest
-		(*FetchImageResponse)(nil),        // 11: argon.v1.FetchImageResponse
-		(*CheckImageAccessRequest)(nil),   // 12: argon.v1.CheckImageAccessRequest
-		(*CheckImageAccessResponse)(nil),  // 13: argon.v1.CheckImageAccessResponse
-		(*ImportImageRequest_Header)(nil), // 14: argon.v1.ImportImageRequest.Header
-		(*Image)(nil),                     // 15: argon.v1.Image
-	}
-)
-
+var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_argon_v1_image_service_proto_goTypes = []any{
+	(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
+	(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
+	(*ListImagesRequest)(nil),         // 2: argon.v1.ListImagesRequest
+	(*ListImagesResponse)(nil),        // 3: argon.v1.ListImagesResponse
+	(*GetImageRequest)(nil),           // 4: argon.v1.GetImageRequest
+	(*GetImageResponse)(nil),          // 5: argon.v1.GetImageResponse
+	(*SetImageRequest)(nil),           // 6: argon.v1.SetImageRequest
+	(*SetImageResponse)(nil),          // 7: argon.v1.SetImageResponse
+	(*RemoveImageRequest)(nil),        // 8: argon.v1.RemoveImageRequest
+	(*RemoveImageResponse)(nil),       // 9: argon.v1.RemoveImageResponse
+	(*FetchImageRequest)(nil),         // 10: argon.v1.FetchImageRequest
+	(*FetchImageResponse)(nil),        // 11: argon.v1.FetchImageResponse
+	(*CheckImageAccessRequest)(nil),   // 12: argon.v1.CheckImageAccessRequest
+	(*CheckImageAccessResponse)(nil),  // 13: argon.v1.CheckImageAccessResponse
+	(*ImportImageRequest_Header)(nil), // 14: argon.v1.ImportImageRequest.Header
+	(*Image)(nil),                     // 15: argon.v1.Image
+}
 var file_argon_v1_image_service_proto_depIdxs = []int32{
 	14, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
 	15, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image

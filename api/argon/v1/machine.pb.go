@@ -9,14 +9,13 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -3977,62 +3976,59 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var (
-	file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-	file_argon_v1_machine_proto_msgTypes  = make([]protoimpl.MessageInfo, 25)
-	file_argon_v1_machine_proto_goTypes   = []any{
-		WorkloadKind(0),               // 0: argon.v1.WorkloadKind
-		VideoModel(0),                 // 1: argon.v1.VideoModel
-		Keyboard(0),                   // 2: argon.v1.Keyboard
-		Tpm(0),                        // 3: argon.v1.Tpm
-		SecureBoot(0),                 // 4: argon.v1.SecureBoot
-		Iothreads(0),                  // 5: argon.v1.Iothreads
-		Chipset(0),                    // 6: argon.v1.Chipset
-		DiskBus(0),                    // 7: argon.v1.DiskBus
-		NicModel(0),                   // 8: argon.v1.NicModel
-		Pointer(0),                    // 9: argon.v1.Pointer
-		Clock(0),                      // 10: argon.v1.Clock
-		BootFrom(0),                   // 11: argon.v1.BootFrom
-		Priority(0),                   // 12: argon.v1.Priority
-		RebalancePolicy(0),            // 13: argon.v1.RebalancePolicy
-		Firmware(0),                   // 14: argon.v1.Firmware
-		FailoverPolicy(0),             // 15: argon.v1.FailoverPolicy
-		DesiredState(0),               // 16: argon.v1.DesiredState
-		MigrationPhase(0),             // 17: argon.v1.MigrationPhase
-		MachineState(0),               // 18: argon.v1.MachineState
-		(*Machine)(nil),               // 19: argon.v1.Machine
-		(*InstanceOf)(nil),            // 20: argon.v1.InstanceOf
-		(*TaskResult)(nil),            // 21: argon.v1.TaskResult
-		(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
-		(*Model)(nil),                 // 23: argon.v1.Model
-		(*Container)(nil),             // 24: argon.v1.Container
-		(*SecretRef)(nil),             // 25: argon.v1.SecretRef
-		(*Mount)(nil),                 // 26: argon.v1.Mount
-		(*HealthCheck)(nil),           // 27: argon.v1.HealthCheck
-		(*Limits)(nil),                // 28: argon.v1.Limits
-		(*PublishedPort)(nil),         // 29: argon.v1.PublishedPort
-		(*NetworkInterface)(nil),      // 30: argon.v1.NetworkInterface
-		(*CloudInit)(nil),             // 31: argon.v1.CloudInit
-		(*MachineRun)(nil),            // 32: argon.v1.MachineRun
-		(*Resume)(nil),                // 33: argon.v1.Resume
-		(*Assignment)(nil),            // 34: argon.v1.Assignment
-		(*Hardware)(nil),              // 35: argon.v1.Hardware
-		(*Device)(nil),                // 36: argon.v1.Device
-		(*Move)(nil),                  // 37: argon.v1.Move
-		(*Migration)(nil),             // 38: argon.v1.Migration
-		(*MigrationProgress)(nil),     // 39: argon.v1.MigrationProgress
-		(*MigrationReport)(nil),       // 40: argon.v1.MigrationReport
-		(*MachineStatus)(nil),         // 41: argon.v1.MachineStatus
-		(*DiskSize)(nil),              // 42: argon.v1.DiskSize
-		(*GuestInfo)(nil),             // 43: argon.v1.GuestInfo
-		(*Meta)(nil),                  // 44: argon.v1.Meta
-		(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
-		Acceleration(0),               // 46: argon.v1.Acceleration
-		(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
-		CpuLevel(0),                   // 48: argon.v1.CpuLevel
-	}
-)
-
+var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_argon_v1_machine_proto_goTypes = []any{
+	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
+	(VideoModel)(0),               // 1: argon.v1.VideoModel
+	(Keyboard)(0),                 // 2: argon.v1.Keyboard
+	(Tpm)(0),                      // 3: argon.v1.Tpm
+	(SecureBoot)(0),               // 4: argon.v1.SecureBoot
+	(Iothreads)(0),                // 5: argon.v1.Iothreads
+	(Chipset)(0),                  // 6: argon.v1.Chipset
+	(DiskBus)(0),                  // 7: argon.v1.DiskBus
+	(NicModel)(0),                 // 8: argon.v1.NicModel
+	(Pointer)(0),                  // 9: argon.v1.Pointer
+	(Clock)(0),                    // 10: argon.v1.Clock
+	(BootFrom)(0),                 // 11: argon.v1.BootFrom
+	(Priority)(0),                 // 12: argon.v1.Priority
+	(RebalancePolicy)(0),          // 13: argon.v1.RebalancePolicy
+	(Firmware)(0),                 // 14: argon.v1.Firmware
+	(FailoverPolicy)(0),           // 15: argon.v1.FailoverPolicy
+	(DesiredState)(0),             // 16: argon.v1.DesiredState
+	(MigrationPhase)(0),           // 17: argon.v1.MigrationPhase
+	(MachineState)(0),             // 18: argon.v1.MachineState
+	(*Machine)(nil),               // 19: argon.v1.Machine
+	(*InstanceOf)(nil),            // 20: argon.v1.InstanceOf
+	(*TaskResult)(nil),            // 21: argon.v1.TaskResult
+	(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
+	(*Model)(nil),                 // 23: argon.v1.Model
+	(*Container)(nil),             // 24: argon.v1.Container
+	(*SecretRef)(nil),             // 25: argon.v1.SecretRef
+	(*Mount)(nil),                 // 26: argon.v1.Mount
+	(*HealthCheck)(nil),           // 27: argon.v1.HealthCheck
+	(*Limits)(nil),                // 28: argon.v1.Limits
+	(*PublishedPort)(nil),         // 29: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 30: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 31: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 32: argon.v1.MachineRun
+	(*Resume)(nil),                // 33: argon.v1.Resume
+	(*Assignment)(nil),            // 34: argon.v1.Assignment
+	(*Hardware)(nil),              // 35: argon.v1.Hardware
+	(*Device)(nil),                // 36: argon.v1.Device
+	(*Move)(nil),                  // 37: argon.v1.Move
+	(*Migration)(nil),             // 38: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 39: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 40: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 41: argon.v1.MachineStatus
+	(*DiskSize)(nil),              // 42: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 43: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 44: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
+	(Acceleration)(0),             // 46: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
+	(CpuLevel)(0),                 // 48: argon.v1.CpuLevel
+}
 var file_argon_v1_machine_proto_depIdxs = []int32{
 	44, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	22, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec

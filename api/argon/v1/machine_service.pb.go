@@ -9,14 +9,13 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -3998,87 +3997,84 @@ func file_argon_v1_machine_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_machine_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-	file_argon_v1_machine_service_proto_msgTypes  = make([]protoimpl.MessageInfo, 61)
-	file_argon_v1_machine_service_proto_goTypes   = []any{
-		DefinitionFormat(0),                           // 0: argon.v1.DefinitionFormat
-		(*MachineView)(nil),                           // 1: argon.v1.MachineView
-		(*CreateMachineRequest)(nil),                  // 2: argon.v1.CreateMachineRequest
-		(*CreateMachineResponse)(nil),                 // 3: argon.v1.CreateMachineResponse
-		(*ListMachinesRequest)(nil),                   // 4: argon.v1.ListMachinesRequest
-		(*ListMachinesResponse)(nil),                  // 5: argon.v1.ListMachinesResponse
-		(*GetMachineRequest)(nil),                     // 6: argon.v1.GetMachineRequest
-		(*GetMachineResponse)(nil),                    // 7: argon.v1.GetMachineResponse
-		(*WatchMachineRequest)(nil),                   // 8: argon.v1.WatchMachineRequest
-		(*WatchMachineResponse)(nil),                  // 9: argon.v1.WatchMachineResponse
-		(*StartMachineRequest)(nil),                   // 10: argon.v1.StartMachineRequest
-		(*StartMachineResponse)(nil),                  // 11: argon.v1.StartMachineResponse
-		(*StopMachineRequest)(nil),                    // 12: argon.v1.StopMachineRequest
-		(*StopMachineResponse)(nil),                   // 13: argon.v1.StopMachineResponse
-		(*RemoveMachineRequest)(nil),                  // 14: argon.v1.RemoveMachineRequest
-		(*RemoveMachineResponse)(nil),                 // 15: argon.v1.RemoveMachineResponse
-		(*ResetMachineRequest)(nil),                   // 16: argon.v1.ResetMachineRequest
-		(*ResetMachineResponse)(nil),                  // 17: argon.v1.ResetMachineResponse
-		(*RestartMachineRequest)(nil),                 // 18: argon.v1.RestartMachineRequest
-		(*RestartMachineResponse)(nil),                // 19: argon.v1.RestartMachineResponse
-		(*CopyMachineRequest)(nil),                    // 20: argon.v1.CopyMachineRequest
-		(*CopyMachineResponse)(nil),                   // 21: argon.v1.CopyMachineResponse
-		(*SetMachineRequest)(nil),                     // 22: argon.v1.SetMachineRequest
-		(*SetMachineResponse)(nil),                    // 23: argon.v1.SetMachineResponse
-		(*CheckpointMachineRequest)(nil),              // 24: argon.v1.CheckpointMachineRequest
-		(*CheckpointMachineResponse)(nil),             // 25: argon.v1.CheckpointMachineResponse
-		(*SuspendMachineRequest)(nil),                 // 26: argon.v1.SuspendMachineRequest
-		(*SuspendMachineResponse)(nil),                // 27: argon.v1.SuspendMachineResponse
-		(*ResumeMachineRequest)(nil),                  // 28: argon.v1.ResumeMachineRequest
-		(*ResumeMachineResponse)(nil),                 // 29: argon.v1.ResumeMachineResponse
-		(*CloneMachineRequest)(nil),                   // 30: argon.v1.CloneMachineRequest
-		(*CloneMachineResponse)(nil),                  // 31: argon.v1.CloneMachineResponse
-		(*MigrateMachineRequest)(nil),                 // 32: argon.v1.MigrateMachineRequest
-		(*MigrateMachineResponse)(nil),                // 33: argon.v1.MigrateMachineResponse
-		(*CancelMigrationRequest)(nil),                // 34: argon.v1.CancelMigrationRequest
-		(*CancelMigrationResponse)(nil),               // 35: argon.v1.CancelMigrationResponse
-		(*SetCloudInitRequest)(nil),                   // 36: argon.v1.SetCloudInitRequest
-		(*SetCloudInitResponse)(nil),                  // 37: argon.v1.SetCloudInitResponse
-		(*ReadConsoleLogRequest)(nil),                 // 38: argon.v1.ReadConsoleLogRequest
-		(*ReadConsoleLogResponse)(nil),                // 39: argon.v1.ReadConsoleLogResponse
-		(*ConsoleRequest)(nil),                        // 40: argon.v1.ConsoleRequest
-		(*ConsoleResponse)(nil),                       // 41: argon.v1.ConsoleResponse
-		(*DisplayRequest)(nil),                        // 42: argon.v1.DisplayRequest
-		(*DisplayResponse)(nil),                       // 43: argon.v1.DisplayResponse
-		(*ScreenshotRequest)(nil),                     // 44: argon.v1.ScreenshotRequest
-		(*ScreenshotResponse)(nil),                    // 45: argon.v1.ScreenshotResponse
-		(*QuiesceMachineRequest)(nil),                 // 46: argon.v1.QuiesceMachineRequest
-		(*QuiesceMachineResponse)(nil),                // 47: argon.v1.QuiesceMachineResponse
-		(*ImportMachineRequest)(nil),                  // 48: argon.v1.ImportMachineRequest
-		(*ImportMachineResponse)(nil),                 // 49: argon.v1.ImportMachineResponse
-		(*ExportMachineRequest)(nil),                  // 50: argon.v1.ExportMachineRequest
-		(*ExportMachineResponse)(nil),                 // 51: argon.v1.ExportMachineResponse
-		(*NewDisk)(nil),                               // 52: argon.v1.NewDisk
-		(*CreateMachineFromUrlRequest)(nil),           // 53: argon.v1.CreateMachineFromUrlRequest
-		(*CreateMachineFromUrlResponse)(nil),          // 54: argon.v1.CreateMachineFromUrlResponse
-		(*ConvertMachineDefinitionRequest)(nil),       // 55: argon.v1.ConvertMachineDefinitionRequest
-		(*ConvertMachineDefinitionResponse)(nil),      // 56: argon.v1.ConvertMachineDefinitionResponse
-		nil,                                           // 57: argon.v1.CreateMachineRequest.LabelsEntry
-		nil,                                           // 58: argon.v1.ListMachinesRequest.LabelsEntry
-		nil,                                           // 59: argon.v1.SetMachineRequest.LabelsEntry
-		(*ImportMachineRequest_File)(nil),             // 60: argon.v1.ImportMachineRequest.File
-		(*ConvertMachineDefinitionResponse_Disk)(nil), // 61: argon.v1.ConvertMachineDefinitionResponse.Disk
-		(*Machine)(nil),                               // 62: argon.v1.Machine
-		(*MachineSpec)(nil),                           // 63: argon.v1.MachineSpec
-		(*AppVolume)(nil),                             // 64: argon.v1.AppVolume
-		(*Storage)(nil),                               // 65: argon.v1.Storage
-		MachineState(0),                               // 66: argon.v1.MachineState
-		BootFrom(0),                                   // 67: argon.v1.BootFrom
-		(*fieldmaskpb.FieldMask)(nil),                 // 68: google.protobuf.FieldMask
-		(*PublishedPort)(nil),                         // 69: argon.v1.PublishedPort
-		(*NetworkInterface)(nil),                      // 70: argon.v1.NetworkInterface
-		(*CheckpointView)(nil),                        // 71: argon.v1.CheckpointView
-		(*durationpb.Duration)(nil),                   // 72: google.protobuf.Duration
-		(*CloudInit)(nil),                             // 73: argon.v1.CloudInit
-	}
-)
-
+var file_argon_v1_machine_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_argon_v1_machine_service_proto_goTypes = []any{
+	(DefinitionFormat)(0),                         // 0: argon.v1.DefinitionFormat
+	(*MachineView)(nil),                           // 1: argon.v1.MachineView
+	(*CreateMachineRequest)(nil),                  // 2: argon.v1.CreateMachineRequest
+	(*CreateMachineResponse)(nil),                 // 3: argon.v1.CreateMachineResponse
+	(*ListMachinesRequest)(nil),                   // 4: argon.v1.ListMachinesRequest
+	(*ListMachinesResponse)(nil),                  // 5: argon.v1.ListMachinesResponse
+	(*GetMachineRequest)(nil),                     // 6: argon.v1.GetMachineRequest
+	(*GetMachineResponse)(nil),                    // 7: argon.v1.GetMachineResponse
+	(*WatchMachineRequest)(nil),                   // 8: argon.v1.WatchMachineRequest
+	(*WatchMachineResponse)(nil),                  // 9: argon.v1.WatchMachineResponse
+	(*StartMachineRequest)(nil),                   // 10: argon.v1.StartMachineRequest
+	(*StartMachineResponse)(nil),                  // 11: argon.v1.StartMachineResponse
+	(*StopMachineRequest)(nil),                    // 12: argon.v1.StopMachineRequest
+	(*StopMachineResponse)(nil),                   // 13: argon.v1.StopMachineResponse
+	(*RemoveMachineRequest)(nil),                  // 14: argon.v1.RemoveMachineRequest
+	(*RemoveMachineResponse)(nil),                 // 15: argon.v1.RemoveMachineResponse
+	(*ResetMachineRequest)(nil),                   // 16: argon.v1.ResetMachineRequest
+	(*ResetMachineResponse)(nil),                  // 17: argon.v1.ResetMachineResponse
+	(*RestartMachineRequest)(nil),                 // 18: argon.v1.RestartMachineRequest
+	(*RestartMachineResponse)(nil),                // 19: argon.v1.RestartMachineResponse
+	(*CopyMachineRequest)(nil),                    // 20: argon.v1.CopyMachineRequest
+	(*CopyMachineResponse)(nil),                   // 21: argon.v1.CopyMachineResponse
+	(*SetMachineRequest)(nil),                     // 22: argon.v1.SetMachineRequest
+	(*SetMachineResponse)(nil),                    // 23: argon.v1.SetMachineResponse
+	(*CheckpointMachineRequest)(nil),              // 24: argon.v1.CheckpointMachineRequest
+	(*CheckpointMachineResponse)(nil),             // 25: argon.v1.CheckpointMachineResponse
+	(*SuspendMachineRequest)(nil),                 // 26: argon.v1.SuspendMachineRequest
+	(*SuspendMachineResponse)(nil),                // 27: argon.v1.SuspendMachineResponse
+	(*ResumeMachineRequest)(nil),                  // 28: argon.v1.ResumeMachineRequest
+	(*ResumeMachineResponse)(nil),                 // 29: argon.v1.ResumeMachineResponse
+	(*CloneMachineRequest)(nil),                   // 30: argon.v1.CloneMachineRequest
+	(*CloneMachineResponse)(nil),                  // 31: argon.v1.CloneMachineResponse
+	(*MigrateMachineRequest)(nil),                 // 32: argon.v1.MigrateMachineRequest
+	(*MigrateMachineResponse)(nil),                // 33: argon.v1.MigrateMachineResponse
+	(*CancelMigrationRequest)(nil),                // 34: argon.v1.CancelMigrationRequest
+	(*CancelMigrationResponse)(nil),               // 35: argon.v1.CancelMigrationResponse
+	(*SetCloudInitRequest)(nil),                   // 36: argon.v1.SetCloudInitRequest
+	(*SetCloudInitResponse)(nil),                  // 37: argon.v1.SetCloudInitResponse
+	(*ReadConsoleLogRequest)(nil),                 // 38: argon.v1.ReadConsoleLogRequest
+	(*ReadConsoleLogResponse)(nil),                // 39: argon.v1.ReadConsoleLogResponse
+	(*ConsoleRequest)(nil),                        // 40: argon.v1.ConsoleRequest
+	(*ConsoleResponse)(nil),                       // 41: argon.v1.ConsoleResponse
+	(*DisplayRequest)(nil),                        // 42: argon.v1.DisplayRequest
+	(*DisplayResponse)(nil),                       // 43: argon.v1.DisplayResponse
+	(*ScreenshotRequest)(nil),                     // 44: argon.v1.ScreenshotRequest
+	(*ScreenshotResponse)(nil),                    // 45: argon.v1.ScreenshotResponse
+	(*QuiesceMachineRequest)(nil),                 // 46: argon.v1.QuiesceMachineRequest
+	(*QuiesceMachineResponse)(nil),                // 47: argon.v1.QuiesceMachineResponse
+	(*ImportMachineRequest)(nil),                  // 48: argon.v1.ImportMachineRequest
+	(*ImportMachineResponse)(nil),                 // 49: argon.v1.ImportMachineResponse
+	(*ExportMachineRequest)(nil),                  // 50: argon.v1.ExportMachineRequest
+	(*ExportMachineResponse)(nil),                 // 51: argon.v1.ExportMachineResponse
+	(*NewDisk)(nil),                               // 52: argon.v1.NewDisk
+	(*CreateMachineFromUrlRequest)(nil),           // 53: argon.v1.CreateMachineFromUrlRequest
+	(*CreateMachineFromUrlResponse)(nil),          // 54: argon.v1.CreateMachineFromUrlResponse
+	(*ConvertMachineDefinitionRequest)(nil),       // 55: argon.v1.ConvertMachineDefinitionRequest
+	(*ConvertMachineDefinitionResponse)(nil),      // 56: argon.v1.ConvertMachineDefinitionResponse
+	nil,                                           // 57: argon.v1.CreateMachineRequest.LabelsEntry
+	nil,                                           // 58: argon.v1.ListMachinesRequest.LabelsEntry
+	nil,                                           // 59: argon.v1.SetMachineRequest.LabelsEntry
+	(*ImportMachineRequest_File)(nil),             // 60: argon.v1.ImportMachineRequest.File
+	(*ConvertMachineDefinitionResponse_Disk)(nil), // 61: argon.v1.ConvertMachineDefinitionResponse.Disk
+	(*Machine)(nil),                               // 62: argon.v1.Machine
+	(*MachineSpec)(nil),                           // 63: argon.v1.MachineSpec
+	(*AppVolume)(nil),                             // 64: argon.v1.AppVolume
+	(*Storage)(nil),                               // 65: argon.v1.Storage
+	(MachineState)(0),                             // 66: argon.v1.MachineState
+	(BootFrom)(0),                                 // 67: argon.v1.BootFrom
+	(*fieldmaskpb.FieldMask)(nil),                 // 68: google.protobuf.FieldMask
+	(*PublishedPort)(nil),                         // 69: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),                      // 70: argon.v1.NetworkInterface
+	(*CheckpointView)(nil),                        // 71: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),                   // 72: google.protobuf.Duration
+	(*CloudInit)(nil),                             // 73: argon.v1.CloudInit
+}
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	62, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
 	63, // 1: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec

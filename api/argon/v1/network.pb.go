@@ -9,12 +9,11 @@
 package argonv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -483,18 +482,15 @@ func file_argon_v1_network_proto_rawDescGZIP() []byte {
 	return file_argon_v1_network_proto_rawDescData
 }
 
-var (
-	file_argon_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
-	file_argon_v1_network_proto_goTypes  = []any{
-		(*Network)(nil),     // 0: argon.v1.Network
-		(*NetworkSpec)(nil), // 1: argon.v1.NetworkSpec
-		(*Overlay)(nil),     // 2: argon.v1.Overlay
-		(*Bridged)(nil),     // 3: argon.v1.Bridged
-		(*BgpPeer)(nil),     // 4: argon.v1.BgpPeer
-		(*Meta)(nil),        // 5: argon.v1.Meta
-	}
-)
-
+var file_argon_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_argon_v1_network_proto_goTypes = []any{
+	(*Network)(nil),     // 0: argon.v1.Network
+	(*NetworkSpec)(nil), // 1: argon.v1.NetworkSpec
+	(*Overlay)(nil),     // 2: argon.v1.Overlay
+	(*Bridged)(nil),     // 3: argon.v1.Bridged
+	(*BgpPeer)(nil),     // 4: argon.v1.BgpPeer
+	(*Meta)(nil),        // 5: argon.v1.Meta
+}
 var file_argon_v1_network_proto_depIdxs = []int32{
 	5, // 0: argon.v1.Network.meta:type_name -> argon.v1.Meta
 	1, // 1: argon.v1.Network.spec:type_name -> argon.v1.NetworkSpec

@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -914,29 +913,26 @@ func file_argon_v1_network_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_network_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
-	file_argon_v1_network_service_proto_goTypes  = []any{
-		(*NetworkView)(nil),           // 0: argon.v1.NetworkView
-		(*NetworkMember)(nil),         // 1: argon.v1.NetworkMember
-		(*CreateNetworkRequest)(nil),  // 2: argon.v1.CreateNetworkRequest
-		(*CreateNetworkResponse)(nil), // 3: argon.v1.CreateNetworkResponse
-		(*ListNetworksRequest)(nil),   // 4: argon.v1.ListNetworksRequest
-		(*ListNetworksResponse)(nil),  // 5: argon.v1.ListNetworksResponse
-		(*GetNetworkRequest)(nil),     // 6: argon.v1.GetNetworkRequest
-		(*GetNetworkResponse)(nil),    // 7: argon.v1.GetNetworkResponse
-		(*SetNetworkRequest)(nil),     // 8: argon.v1.SetNetworkRequest
-		(*SetNetworkResponse)(nil),    // 9: argon.v1.SetNetworkResponse
-		(*RemoveNetworkRequest)(nil),  // 10: argon.v1.RemoveNetworkRequest
-		(*RemoveNetworkResponse)(nil), // 11: argon.v1.RemoveNetworkResponse
-		(*TraceNetworkRequest)(nil),   // 12: argon.v1.TraceNetworkRequest
-		(*TraceNetworkResponse)(nil),  // 13: argon.v1.TraceNetworkResponse
-		(*Network)(nil),               // 14: argon.v1.Network
-		(*NetworkSpec)(nil),           // 15: argon.v1.NetworkSpec
-		(*fieldmaskpb.FieldMask)(nil), // 16: google.protobuf.FieldMask
-	}
-)
-
+var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_argon_v1_network_service_proto_goTypes = []any{
+	(*NetworkView)(nil),           // 0: argon.v1.NetworkView
+	(*NetworkMember)(nil),         // 1: argon.v1.NetworkMember
+	(*CreateNetworkRequest)(nil),  // 2: argon.v1.CreateNetworkRequest
+	(*CreateNetworkResponse)(nil), // 3: argon.v1.CreateNetworkResponse
+	(*ListNetworksRequest)(nil),   // 4: argon.v1.ListNetworksRequest
+	(*ListNetworksResponse)(nil),  // 5: argon.v1.ListNetworksResponse
+	(*GetNetworkRequest)(nil),     // 6: argon.v1.GetNetworkRequest
+	(*GetNetworkResponse)(nil),    // 7: argon.v1.GetNetworkResponse
+	(*SetNetworkRequest)(nil),     // 8: argon.v1.SetNetworkRequest
+	(*SetNetworkResponse)(nil),    // 9: argon.v1.SetNetworkResponse
+	(*RemoveNetworkRequest)(nil),  // 10: argon.v1.RemoveNetworkRequest
+	(*RemoveNetworkResponse)(nil), // 11: argon.v1.RemoveNetworkResponse
+	(*TraceNetworkRequest)(nil),   // 12: argon.v1.TraceNetworkRequest
+	(*TraceNetworkResponse)(nil),  // 13: argon.v1.TraceNetworkResponse
+	(*Network)(nil),               // 14: argon.v1.Network
+	(*NetworkSpec)(nil),           // 15: argon.v1.NetworkSpec
+	(*fieldmaskpb.FieldMask)(nil), // 16: google.protobuf.FieldMask
+}
 var file_argon_v1_network_service_proto_depIdxs = []int32{
 	14, // 0: argon.v1.NetworkView.network:type_name -> argon.v1.Network
 	15, // 1: argon.v1.CreateNetworkRequest.spec:type_name -> argon.v1.NetworkSpec

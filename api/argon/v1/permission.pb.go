@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -405,18 +404,15 @@ func file_argon_v1_permission_proto_rawDescGZIP() []byte {
 	return file_argon_v1_permission_proto_rawDescData
 }
 
-var (
-	file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-	file_argon_v1_permission_proto_msgTypes  = make([]protoimpl.MessageInfo, 1)
-	file_argon_v1_permission_proto_goTypes   = []any{
-		Verb(0),                            // 0: argon.v1.Verb
-		Audience(0),                        // 1: argon.v1.Audience
-		ConfinedAccess(0),                  // 2: argon.v1.ConfinedAccess
-		(*Permission)(nil),                 // 3: argon.v1.Permission
-		(*descriptorpb.MethodOptions)(nil), // 4: google.protobuf.MethodOptions
-	}
-)
-
+var file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_argon_v1_permission_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_argon_v1_permission_proto_goTypes = []any{
+	(Verb)(0),                          // 0: argon.v1.Verb
+	(Audience)(0),                      // 1: argon.v1.Audience
+	(ConfinedAccess)(0),                // 2: argon.v1.ConfinedAccess
+	(*Permission)(nil),                 // 3: argon.v1.Permission
+	(*descriptorpb.MethodOptions)(nil), // 4: google.protobuf.MethodOptions
+}
 var file_argon_v1_permission_proto_depIdxs = []int32{
 	0, // 0: argon.v1.Permission.verb:type_name -> argon.v1.Verb
 	1, // 1: argon.v1.Permission.audience:type_name -> argon.v1.Audience

@@ -9,12 +9,11 @@
 package argonv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -1233,34 +1232,31 @@ func file_argon_v1_resource_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_resource_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
-	file_argon_v1_resource_service_proto_goTypes  = []any{
-		(*ManifestFile)(nil),           // 0: argon.v1.ManifestFile
-		(*ResourceRef)(nil),            // 1: argon.v1.ResourceRef
-		(*ApplyStep)(nil),              // 2: argon.v1.ApplyStep
-		(*FieldChange)(nil),            // 3: argon.v1.FieldChange
-		(*StepImage)(nil),              // 4: argon.v1.StepImage
-		(*PruneStep)(nil),              // 5: argon.v1.PruneStep
-		(*PlanApplyRequest)(nil),       // 6: argon.v1.PlanApplyRequest
-		(*PlanApplyResponse)(nil),      // 7: argon.v1.PlanApplyResponse
-		(*ApplyRequest)(nil),           // 8: argon.v1.ApplyRequest
-		(*ApplyResponse)(nil),          // 9: argon.v1.ApplyResponse
-		(*PruneRequest)(nil),           // 10: argon.v1.PruneRequest
-		(*PruneResponse)(nil),          // 11: argon.v1.PruneResponse
-		(*Resource)(nil),               // 12: argon.v1.Resource
-		(*ListResourcesRequest)(nil),   // 13: argon.v1.ListResourcesRequest
-		(*ListResourcesResponse)(nil),  // 14: argon.v1.ListResourcesResponse
-		(*WatchResourcesRequest)(nil),  // 15: argon.v1.WatchResourcesRequest
-		(*WatchResourcesResponse)(nil), // 16: argon.v1.WatchResourcesResponse
-		nil,                            // 17: argon.v1.PlanApplyRequest.PruneSelectorEntry
-		nil,                            // 18: argon.v1.PruneRequest.SelectorEntry
-		nil,                            // 19: argon.v1.Resource.LabelsEntry
-		nil,                            // 20: argon.v1.ListResourcesRequest.SelectorEntry
-		(*AppVolume)(nil),              // 21: argon.v1.AppVolume
-	}
-)
-
+var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_argon_v1_resource_service_proto_goTypes = []any{
+	(*ManifestFile)(nil),           // 0: argon.v1.ManifestFile
+	(*ResourceRef)(nil),            // 1: argon.v1.ResourceRef
+	(*ApplyStep)(nil),              // 2: argon.v1.ApplyStep
+	(*FieldChange)(nil),            // 3: argon.v1.FieldChange
+	(*StepImage)(nil),              // 4: argon.v1.StepImage
+	(*PruneStep)(nil),              // 5: argon.v1.PruneStep
+	(*PlanApplyRequest)(nil),       // 6: argon.v1.PlanApplyRequest
+	(*PlanApplyResponse)(nil),      // 7: argon.v1.PlanApplyResponse
+	(*ApplyRequest)(nil),           // 8: argon.v1.ApplyRequest
+	(*ApplyResponse)(nil),          // 9: argon.v1.ApplyResponse
+	(*PruneRequest)(nil),           // 10: argon.v1.PruneRequest
+	(*PruneResponse)(nil),          // 11: argon.v1.PruneResponse
+	(*Resource)(nil),               // 12: argon.v1.Resource
+	(*ListResourcesRequest)(nil),   // 13: argon.v1.ListResourcesRequest
+	(*ListResourcesResponse)(nil),  // 14: argon.v1.ListResourcesResponse
+	(*WatchResourcesRequest)(nil),  // 15: argon.v1.WatchResourcesRequest
+	(*WatchResourcesResponse)(nil), // 16: argon.v1.WatchResourcesResponse
+	nil,                            // 17: argon.v1.PlanApplyRequest.PruneSelectorEntry
+	nil,                            // 18: argon.v1.PruneRequest.SelectorEntry
+	nil,                            // 19: argon.v1.Resource.LabelsEntry
+	nil,                            // 20: argon.v1.ListResourcesRequest.SelectorEntry
+	(*AppVolume)(nil),              // 21: argon.v1.AppVolume
+}
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	1,  // 0: argon.v1.ApplyStep.resource:type_name -> argon.v1.ResourceRef
 	3,  // 1: argon.v1.ApplyStep.changes:type_name -> argon.v1.FieldChange

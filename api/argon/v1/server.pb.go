@@ -9,14 +9,13 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -1598,33 +1597,30 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_proto_rawDescData
 }
 
-var (
-	file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-	file_argon_v1_server_proto_msgTypes  = make([]protoimpl.MessageInfo, 10)
-	file_argon_v1_server_proto_goTypes   = []any{
-		Capability(0),                 // 0: argon.v1.Capability
-		Role(0),                       // 1: argon.v1.Role
-		VoterRole(0),                  // 2: argon.v1.VoterRole
-		CpuLevel(0),                   // 3: argon.v1.CpuLevel
-		Acceleration(0),               // 4: argon.v1.Acceleration
-		(*Server)(nil),                // 5: argon.v1.Server
-		(*HostNic)(nil),               // 6: argon.v1.HostNic
-		(*Encryption)(nil),            // 7: argon.v1.Encryption
-		(*Disk)(nil),                  // 8: argon.v1.Disk
-		(*DiskUsage)(nil),             // 9: argon.v1.DiskUsage
-		(*ClosedPort)(nil),            // 10: argon.v1.ClosedPort
-		(*Drain)(nil),                 // 11: argon.v1.Drain
-		(*Lease)(nil),                 // 12: argon.v1.Lease
-		(*Usage)(nil),                 // 13: argon.v1.Usage
-		(*WorkloadUsage)(nil),         // 14: argon.v1.WorkloadUsage
-		(*Meta)(nil),                  // 15: argon.v1.Meta
-		(*Resources)(nil),             // 16: argon.v1.Resources
-		(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
-		(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
-		(*ReplicaUsage)(nil),          // 19: argon.v1.ReplicaUsage
-	}
-)
-
+var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_argon_v1_server_proto_goTypes = []any{
+	(Capability)(0),               // 0: argon.v1.Capability
+	(Role)(0),                     // 1: argon.v1.Role
+	(VoterRole)(0),                // 2: argon.v1.VoterRole
+	(CpuLevel)(0),                 // 3: argon.v1.CpuLevel
+	(Acceleration)(0),             // 4: argon.v1.Acceleration
+	(*Server)(nil),                // 5: argon.v1.Server
+	(*HostNic)(nil),               // 6: argon.v1.HostNic
+	(*Encryption)(nil),            // 7: argon.v1.Encryption
+	(*Disk)(nil),                  // 8: argon.v1.Disk
+	(*DiskUsage)(nil),             // 9: argon.v1.DiskUsage
+	(*ClosedPort)(nil),            // 10: argon.v1.ClosedPort
+	(*Drain)(nil),                 // 11: argon.v1.Drain
+	(*Lease)(nil),                 // 12: argon.v1.Lease
+	(*Usage)(nil),                 // 13: argon.v1.Usage
+	(*WorkloadUsage)(nil),         // 14: argon.v1.WorkloadUsage
+	(*Meta)(nil),                  // 15: argon.v1.Meta
+	(*Resources)(nil),             // 16: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 19: argon.v1.ReplicaUsage
+}
 var file_argon_v1_server_proto_depIdxs = []int32{
 	15, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
 	2,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole

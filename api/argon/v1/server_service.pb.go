@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -2332,53 +2331,50 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
-	file_argon_v1_server_service_proto_goTypes  = []any{
-		(*AddDiskRequest)(nil),          // 0: argon.v1.AddDiskRequest
-		(*AddDiskResponse)(nil),         // 1: argon.v1.AddDiskResponse
-		(*DiskLabel)(nil),               // 2: argon.v1.DiskLabel
-		(*FoundReplica)(nil),            // 3: argon.v1.FoundReplica
-		(*SetDiskRequest)(nil),          // 4: argon.v1.SetDiskRequest
-		(*SetDiskResponse)(nil),         // 5: argon.v1.SetDiskResponse
-		(*DiskView)(nil),                // 6: argon.v1.DiskView
-		(*FindRouteRequest)(nil),        // 7: argon.v1.FindRouteRequest
-		(*FindRouteResponse)(nil),       // 8: argon.v1.FindRouteResponse
-		(*DiagnoseRequest)(nil),         // 9: argon.v1.DiagnoseRequest
-		(*DiagnoseResponse)(nil),        // 10: argon.v1.DiagnoseResponse
-		(*ServerView)(nil),              // 11: argon.v1.ServerView
-		(*ServerEndpoint)(nil),          // 12: argon.v1.ServerEndpoint
-		(*ReadLogRequest)(nil),          // 13: argon.v1.ReadLogRequest
-		(*ReadLogResponse)(nil),         // 14: argon.v1.ReadLogResponse
-		(*SetServerRequest)(nil),        // 15: argon.v1.SetServerRequest
-		(*SetServerRolesRequest)(nil),   // 16: argon.v1.SetServerRolesRequest
-		(*SetServerRolesResponse)(nil),  // 17: argon.v1.SetServerRolesResponse
-		(*SetServerResponse)(nil),       // 18: argon.v1.SetServerResponse
-		(*DiscoverServersRequest)(nil),  // 19: argon.v1.DiscoverServersRequest
-		(*DiscoverServersResponse)(nil), // 20: argon.v1.DiscoverServersResponse
-		(*IntroduceRequest)(nil),        // 21: argon.v1.IntroduceRequest
-		(*IntroduceResponse)(nil),       // 22: argon.v1.IntroduceResponse
-		(*ListServersRequest)(nil),      // 23: argon.v1.ListServersRequest
-		(*ListServersResponse)(nil),     // 24: argon.v1.ListServersResponse
-		(*GetServerRequest)(nil),        // 25: argon.v1.GetServerRequest
-		(*GetServerResponse)(nil),       // 26: argon.v1.GetServerResponse
-		(*RemoveServerRequest)(nil),     // 27: argon.v1.RemoveServerRequest
-		(*RemoveServerResponse)(nil),    // 28: argon.v1.RemoveServerResponse
-		(*DrainServerRequest)(nil),      // 29: argon.v1.DrainServerRequest
-		(*DrainServerResponse)(nil),     // 30: argon.v1.DrainServerResponse
-		(*ActivateServerRequest)(nil),   // 31: argon.v1.ActivateServerRequest
-		(*ActivateServerResponse)(nil),  // 32: argon.v1.ActivateServerResponse
-		nil,                             // 33: argon.v1.SetServerRequest.LabelsEntry
-		(*Disk)(nil),                    // 34: argon.v1.Disk
-		(*DiskUsage)(nil),               // 35: argon.v1.DiskUsage
-		(*Server)(nil),                  // 36: argon.v1.Server
-		(*Resources)(nil),               // 37: argon.v1.Resources
-		(*Usage)(nil),                   // 38: argon.v1.Usage
-		(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
-		Role(0),                         // 40: argon.v1.Role
-	}
-)
-
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_argon_v1_server_service_proto_goTypes = []any{
+	(*AddDiskRequest)(nil),          // 0: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),         // 1: argon.v1.AddDiskResponse
+	(*DiskLabel)(nil),               // 2: argon.v1.DiskLabel
+	(*FoundReplica)(nil),            // 3: argon.v1.FoundReplica
+	(*SetDiskRequest)(nil),          // 4: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),         // 5: argon.v1.SetDiskResponse
+	(*DiskView)(nil),                // 6: argon.v1.DiskView
+	(*FindRouteRequest)(nil),        // 7: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),       // 8: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),         // 9: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),        // 10: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),              // 11: argon.v1.ServerView
+	(*ServerEndpoint)(nil),          // 12: argon.v1.ServerEndpoint
+	(*ReadLogRequest)(nil),          // 13: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),         // 14: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),        // 15: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),   // 16: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil),  // 17: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),       // 18: argon.v1.SetServerResponse
+	(*DiscoverServersRequest)(nil),  // 19: argon.v1.DiscoverServersRequest
+	(*DiscoverServersResponse)(nil), // 20: argon.v1.DiscoverServersResponse
+	(*IntroduceRequest)(nil),        // 21: argon.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),       // 22: argon.v1.IntroduceResponse
+	(*ListServersRequest)(nil),      // 23: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),     // 24: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),        // 25: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),       // 26: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),     // 27: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),    // 28: argon.v1.RemoveServerResponse
+	(*DrainServerRequest)(nil),      // 29: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),     // 30: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),   // 31: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil),  // 32: argon.v1.ActivateServerResponse
+	nil,                             // 33: argon.v1.SetServerRequest.LabelsEntry
+	(*Disk)(nil),                    // 34: argon.v1.Disk
+	(*DiskUsage)(nil),               // 35: argon.v1.DiskUsage
+	(*Server)(nil),                  // 36: argon.v1.Server
+	(*Resources)(nil),               // 37: argon.v1.Resources
+	(*Usage)(nil),                   // 38: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
+	(Role)(0),                       // 40: argon.v1.Role
+}
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
 	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica

@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -1806,35 +1805,32 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_proto_rawDescData
 }
 
-var (
-	file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-	file_argon_v1_volume_proto_msgTypes  = make([]protoimpl.MessageInfo, 13)
-	file_argon_v1_volume_proto_goTypes   = []any{
-		VolumeTrust(0),                // 0: argon.v1.VolumeTrust
-		Medium(0),                     // 1: argon.v1.Medium
-		VolumeStore(0),                // 2: argon.v1.VolumeStore
-		ReplicaState(0),               // 3: argon.v1.ReplicaState
-		SnapshotConsistency(0),        // 4: argon.v1.SnapshotConsistency
-		SnapshotState(0),              // 5: argon.v1.SnapshotState
-		VolumeCondition(0),            // 6: argon.v1.VolumeCondition
-		(*Volume)(nil),                // 7: argon.v1.Volume
-		(*Storage)(nil),               // 8: argon.v1.Storage
-		(*Replica)(nil),               // 9: argon.v1.Replica
-		(*Snapshot)(nil),              // 10: argon.v1.Snapshot
-		(*DaemonRun)(nil),             // 11: argon.v1.DaemonRun
-		(*Base)(nil),                  // 12: argon.v1.Base
-		(*Scrub)(nil),                 // 13: argon.v1.Scrub
-		(*Attachment)(nil),            // 14: argon.v1.Attachment
-		(*VolumeStatus)(nil),          // 15: argon.v1.VolumeStatus
-		(*ResyncProgress)(nil),        // 16: argon.v1.ResyncProgress
-		(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
-		nil,                           // 18: argon.v1.Storage.ServerLabelsEntry
-		nil,                           // 19: argon.v1.Snapshot.LabelsEntry
-		(*Meta)(nil),                  // 20: argon.v1.Meta
-		(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
-	}
-)
-
+var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_argon_v1_volume_proto_goTypes = []any{
+	(VolumeTrust)(0),              // 0: argon.v1.VolumeTrust
+	(Medium)(0),                   // 1: argon.v1.Medium
+	(VolumeStore)(0),              // 2: argon.v1.VolumeStore
+	(ReplicaState)(0),             // 3: argon.v1.ReplicaState
+	(SnapshotConsistency)(0),      // 4: argon.v1.SnapshotConsistency
+	(SnapshotState)(0),            // 5: argon.v1.SnapshotState
+	(VolumeCondition)(0),          // 6: argon.v1.VolumeCondition
+	(*Volume)(nil),                // 7: argon.v1.Volume
+	(*Storage)(nil),               // 8: argon.v1.Storage
+	(*Replica)(nil),               // 9: argon.v1.Replica
+	(*Snapshot)(nil),              // 10: argon.v1.Snapshot
+	(*DaemonRun)(nil),             // 11: argon.v1.DaemonRun
+	(*Base)(nil),                  // 12: argon.v1.Base
+	(*Scrub)(nil),                 // 13: argon.v1.Scrub
+	(*Attachment)(nil),            // 14: argon.v1.Attachment
+	(*VolumeStatus)(nil),          // 15: argon.v1.VolumeStatus
+	(*ResyncProgress)(nil),        // 16: argon.v1.ResyncProgress
+	(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
+	nil,                           // 18: argon.v1.Storage.ServerLabelsEntry
+	nil,                           // 19: argon.v1.Snapshot.LabelsEntry
+	(*Meta)(nil),                  // 20: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+}
 var file_argon_v1_volume_proto_depIdxs = []int32{
 	20, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
 	9,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica

@@ -9,12 +9,11 @@
 package argonv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -2248,53 +2247,50 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_service_proto_rawDescData
 }
 
-var (
-	file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-	file_argon_v1_volume_service_proto_msgTypes  = make([]protoimpl.MessageInfo, 33)
-	file_argon_v1_volume_service_proto_goTypes   = []any{
-		VolumeHealth(0),                     // 0: argon.v1.VolumeHealth
-		(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
-		(*CreateVolumeRequest)(nil),         // 2: argon.v1.CreateVolumeRequest
-		(*CreateVolumeResponse)(nil),        // 3: argon.v1.CreateVolumeResponse
-		(*ListVolumesRequest)(nil),          // 4: argon.v1.ListVolumesRequest
-		(*ListVolumesResponse)(nil),         // 5: argon.v1.ListVolumesResponse
-		(*GetVolumeRequest)(nil),            // 6: argon.v1.GetVolumeRequest
-		(*GetVolumeResponse)(nil),           // 7: argon.v1.GetVolumeResponse
-		(*WatchVolumeRequest)(nil),          // 8: argon.v1.WatchVolumeRequest
-		(*WatchVolumeResponse)(nil),         // 9: argon.v1.WatchVolumeResponse
-		(*RemoveVolumeRequest)(nil),         // 10: argon.v1.RemoveVolumeRequest
-		(*RemoveVolumeResponse)(nil),        // 11: argon.v1.RemoveVolumeResponse
-		(*ConnectVolumeRequest)(nil),        // 12: argon.v1.ConnectVolumeRequest
-		(*ConnectVolumeResponse)(nil),       // 13: argon.v1.ConnectVolumeResponse
-		(*PromoteReplicaRequest)(nil),       // 14: argon.v1.PromoteReplicaRequest
-		(*PromoteReplicaResponse)(nil),      // 15: argon.v1.PromoteReplicaResponse
-		(*ResizeVolumeRequest)(nil),         // 16: argon.v1.ResizeVolumeRequest
-		(*SetVolumeRequest)(nil),            // 17: argon.v1.SetVolumeRequest
-		(*SetVolumeResponse)(nil),           // 18: argon.v1.SetVolumeResponse
-		(*ResizeVolumeResponse)(nil),        // 19: argon.v1.ResizeVolumeResponse
-		(*TrustVolumeRequest)(nil),          // 20: argon.v1.TrustVolumeRequest
-		(*TrustVolumeResponse)(nil),         // 21: argon.v1.TrustVolumeResponse
-		(*ScrubVolumeRequest)(nil),          // 22: argon.v1.ScrubVolumeRequest
-		(*ScrubVolumeResponse)(nil),         // 23: argon.v1.ScrubVolumeResponse
-		(*ExportVolumeRequest)(nil),         // 24: argon.v1.ExportVolumeRequest
-		(*ExportVolumeResponse)(nil),        // 25: argon.v1.ExportVolumeResponse
-		(*ImportVolumeRequest)(nil),         // 26: argon.v1.ImportVolumeRequest
-		(*ImportVolumeResponse)(nil),        // 27: argon.v1.ImportVolumeResponse
-		(*FlattenVolumeRequest)(nil),        // 28: argon.v1.FlattenVolumeRequest
-		(*FlattenVolumeResponse)(nil),       // 29: argon.v1.FlattenVolumeResponse
-		nil,                                 // 30: argon.v1.CreateVolumeRequest.LabelsEntry
-		nil,                                 // 31: argon.v1.SetVolumeRequest.LabelsEntry
-		(*ExportVolumeResponse_Header)(nil), // 32: argon.v1.ExportVolumeResponse.Header
-		(*ImportVolumeRequest_Header)(nil),  // 33: argon.v1.ImportVolumeRequest.Header
-		(*Volume)(nil),                      // 34: argon.v1.Volume
-		(*VolumeStatus)(nil),                // 35: argon.v1.VolumeStatus
-		(*ReplicaUsage)(nil),                // 36: argon.v1.ReplicaUsage
-		VolumeStore(0),                      // 37: argon.v1.VolumeStore
-		(*Storage)(nil),                     // 38: argon.v1.Storage
-		(*Progress)(nil),                    // 39: argon.v1.Progress
-	}
-)
-
+var file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_argon_v1_volume_service_proto_goTypes = []any{
+	(VolumeHealth)(0),                   // 0: argon.v1.VolumeHealth
+	(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
+	(*CreateVolumeRequest)(nil),         // 2: argon.v1.CreateVolumeRequest
+	(*CreateVolumeResponse)(nil),        // 3: argon.v1.CreateVolumeResponse
+	(*ListVolumesRequest)(nil),          // 4: argon.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),         // 5: argon.v1.ListVolumesResponse
+	(*GetVolumeRequest)(nil),            // 6: argon.v1.GetVolumeRequest
+	(*GetVolumeResponse)(nil),           // 7: argon.v1.GetVolumeResponse
+	(*WatchVolumeRequest)(nil),          // 8: argon.v1.WatchVolumeRequest
+	(*WatchVolumeResponse)(nil),         // 9: argon.v1.WatchVolumeResponse
+	(*RemoveVolumeRequest)(nil),         // 10: argon.v1.RemoveVolumeRequest
+	(*RemoveVolumeResponse)(nil),        // 11: argon.v1.RemoveVolumeResponse
+	(*ConnectVolumeRequest)(nil),        // 12: argon.v1.ConnectVolumeRequest
+	(*ConnectVolumeResponse)(nil),       // 13: argon.v1.ConnectVolumeResponse
+	(*PromoteReplicaRequest)(nil),       // 14: argon.v1.PromoteReplicaRequest
+	(*PromoteReplicaResponse)(nil),      // 15: argon.v1.PromoteReplicaResponse
+	(*ResizeVolumeRequest)(nil),         // 16: argon.v1.ResizeVolumeRequest
+	(*SetVolumeRequest)(nil),            // 17: argon.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),           // 18: argon.v1.SetVolumeResponse
+	(*ResizeVolumeResponse)(nil),        // 19: argon.v1.ResizeVolumeResponse
+	(*TrustVolumeRequest)(nil),          // 20: argon.v1.TrustVolumeRequest
+	(*TrustVolumeResponse)(nil),         // 21: argon.v1.TrustVolumeResponse
+	(*ScrubVolumeRequest)(nil),          // 22: argon.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),         // 23: argon.v1.ScrubVolumeResponse
+	(*ExportVolumeRequest)(nil),         // 24: argon.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),        // 25: argon.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),         // 26: argon.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),        // 27: argon.v1.ImportVolumeResponse
+	(*FlattenVolumeRequest)(nil),        // 28: argon.v1.FlattenVolumeRequest
+	(*FlattenVolumeResponse)(nil),       // 29: argon.v1.FlattenVolumeResponse
+	nil,                                 // 30: argon.v1.CreateVolumeRequest.LabelsEntry
+	nil,                                 // 31: argon.v1.SetVolumeRequest.LabelsEntry
+	(*ExportVolumeResponse_Header)(nil), // 32: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 33: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 34: argon.v1.Volume
+	(*VolumeStatus)(nil),                // 35: argon.v1.VolumeStatus
+	(*ReplicaUsage)(nil),                // 36: argon.v1.ReplicaUsage
+	(VolumeStore)(0),                    // 37: argon.v1.VolumeStore
+	(*Storage)(nil),                     // 38: argon.v1.Storage
+	(*Progress)(nil),                    // 39: argon.v1.Progress
+}
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
 	34, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
 	35, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus

@@ -10,13 +10,12 @@
 package confinedv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -1384,50 +1383,47 @@ func file_argon_confined_v1_confined_proto_rawDescGZIP() []byte {
 	return file_argon_confined_v1_confined_proto_rawDescData
 }
 
-var (
-	file_argon_confined_v1_confined_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
-	file_argon_confined_v1_confined_proto_goTypes  = []any{
-		(*Record)(nil),                     // 0: argon.confined.v1.Record
-		(*GetRevisionRequest)(nil),         // 1: argon.confined.v1.GetRevisionRequest
-		(*GetRevisionResponse)(nil),        // 2: argon.confined.v1.GetRevisionResponse
-		(*GetClusterRequest)(nil),          // 3: argon.confined.v1.GetClusterRequest
-		(*GetClusterResponse)(nil),         // 4: argon.confined.v1.GetClusterResponse
-		(*ListSourcesRequest)(nil),         // 5: argon.confined.v1.ListSourcesRequest
-		(*ListSourcesResponse)(nil),        // 6: argon.confined.v1.ListSourcesResponse
-		(*GetRecordRequest)(nil),           // 7: argon.confined.v1.GetRecordRequest
-		(*GetRecordResponse)(nil),          // 8: argon.confined.v1.GetRecordResponse
-		(*GetCloudInitRequest)(nil),        // 9: argon.confined.v1.GetCloudInitRequest
-		(*GetCloudInitResponse)(nil),       // 10: argon.confined.v1.GetCloudInitResponse
-		(*ListEventsRequest)(nil),          // 11: argon.confined.v1.ListEventsRequest
-		(*ListEventsResponse)(nil),         // 12: argon.confined.v1.ListEventsResponse
-		(*UpdateRecordsRequest)(nil),       // 13: argon.confined.v1.UpdateRecordsRequest
-		(*UpdateRecordsResponse)(nil),      // 14: argon.confined.v1.UpdateRecordsResponse
-		(*ReportUsageRequest)(nil),         // 15: argon.confined.v1.ReportUsageRequest
-		(*ReportUsageResponse)(nil),        // 16: argon.confined.v1.ReportUsageResponse
-		(*ReportVolumeStatusRequest)(nil),  // 17: argon.confined.v1.ReportVolumeStatusRequest
-		(*ReportVolumeStatusResponse)(nil), // 18: argon.confined.v1.ReportVolumeStatusResponse
-		(*AppendEventsRequest)(nil),        // 19: argon.confined.v1.AppendEventsRequest
-		(*AppendEventsResponse)(nil),       // 20: argon.confined.v1.AppendEventsResponse
-		(*StartAppEtcdRequest)(nil),        // 21: argon.confined.v1.StartAppEtcdRequest
-		(*StartAppEtcdResponse)(nil),       // 22: argon.confined.v1.StartAppEtcdResponse
-		(*GrantLeaseRequest)(nil),          // 23: argon.confined.v1.GrantLeaseRequest
-		(*GrantLeaseResponse)(nil),         // 24: argon.confined.v1.GrantLeaseResponse
-		(*RenewLeaseRequest)(nil),          // 25: argon.confined.v1.RenewLeaseRequest
-		(*RenewLeaseResponse)(nil),         // 26: argon.confined.v1.RenewLeaseResponse
-		(*v1.Server)(nil),                  // 27: argon.v1.Server
-		(*v1.Machine)(nil),                 // 28: argon.v1.Machine
-		(*v1.Volume)(nil),                  // 29: argon.v1.Volume
-		(*v1.Image)(nil),                   // 30: argon.v1.Image
-		(*v1.Checkpoint)(nil),              // 31: argon.v1.Checkpoint
-		(*v1.Cluster)(nil),                 // 32: argon.v1.Cluster
-		(*v1.CloudInit)(nil),               // 33: argon.v1.CloudInit
-		(*v1.Event)(nil),                   // 34: argon.v1.Event
-		(*v1.Usage)(nil),                   // 35: argon.v1.Usage
-		(*v1.VolumeStatus)(nil),            // 36: argon.v1.VolumeStatus
-		(*v1.Lease)(nil),                   // 37: argon.v1.Lease
-	}
-)
-
+var file_argon_confined_v1_confined_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_argon_confined_v1_confined_proto_goTypes = []any{
+	(*Record)(nil),                     // 0: argon.confined.v1.Record
+	(*GetRevisionRequest)(nil),         // 1: argon.confined.v1.GetRevisionRequest
+	(*GetRevisionResponse)(nil),        // 2: argon.confined.v1.GetRevisionResponse
+	(*GetClusterRequest)(nil),          // 3: argon.confined.v1.GetClusterRequest
+	(*GetClusterResponse)(nil),         // 4: argon.confined.v1.GetClusterResponse
+	(*ListSourcesRequest)(nil),         // 5: argon.confined.v1.ListSourcesRequest
+	(*ListSourcesResponse)(nil),        // 6: argon.confined.v1.ListSourcesResponse
+	(*GetRecordRequest)(nil),           // 7: argon.confined.v1.GetRecordRequest
+	(*GetRecordResponse)(nil),          // 8: argon.confined.v1.GetRecordResponse
+	(*GetCloudInitRequest)(nil),        // 9: argon.confined.v1.GetCloudInitRequest
+	(*GetCloudInitResponse)(nil),       // 10: argon.confined.v1.GetCloudInitResponse
+	(*ListEventsRequest)(nil),          // 11: argon.confined.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),         // 12: argon.confined.v1.ListEventsResponse
+	(*UpdateRecordsRequest)(nil),       // 13: argon.confined.v1.UpdateRecordsRequest
+	(*UpdateRecordsResponse)(nil),      // 14: argon.confined.v1.UpdateRecordsResponse
+	(*ReportUsageRequest)(nil),         // 15: argon.confined.v1.ReportUsageRequest
+	(*ReportUsageResponse)(nil),        // 16: argon.confined.v1.ReportUsageResponse
+	(*ReportVolumeStatusRequest)(nil),  // 17: argon.confined.v1.ReportVolumeStatusRequest
+	(*ReportVolumeStatusResponse)(nil), // 18: argon.confined.v1.ReportVolumeStatusResponse
+	(*AppendEventsRequest)(nil),        // 19: argon.confined.v1.AppendEventsRequest
+	(*AppendEventsResponse)(nil),       // 20: argon.confined.v1.AppendEventsResponse
+	(*StartAppEtcdRequest)(nil),        // 21: argon.confined.v1.StartAppEtcdRequest
+	(*StartAppEtcdResponse)(nil),       // 22: argon.confined.v1.StartAppEtcdResponse
+	(*GrantLeaseRequest)(nil),          // 23: argon.confined.v1.GrantLeaseRequest
+	(*GrantLeaseResponse)(nil),         // 24: argon.confined.v1.GrantLeaseResponse
+	(*RenewLeaseRequest)(nil),          // 25: argon.confined.v1.RenewLeaseRequest
+	(*RenewLeaseResponse)(nil),         // 26: argon.confined.v1.RenewLeaseResponse
+	(*v1.Server)(nil),                  // 27: argon.v1.Server
+	(*v1.Machine)(nil),                 // 28: argon.v1.Machine
+	(*v1.Volume)(nil),                  // 29: argon.v1.Volume
+	(*v1.Image)(nil),                   // 30: argon.v1.Image
+	(*v1.Checkpoint)(nil),              // 31: argon.v1.Checkpoint
+	(*v1.Cluster)(nil),                 // 32: argon.v1.Cluster
+	(*v1.CloudInit)(nil),               // 33: argon.v1.CloudInit
+	(*v1.Event)(nil),                   // 34: argon.v1.Event
+	(*v1.Usage)(nil),                   // 35: argon.v1.Usage
+	(*v1.VolumeStatus)(nil),            // 36: argon.v1.VolumeStatus
+	(*v1.Lease)(nil),                   // 37: argon.v1.Lease
+}
 var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	27, // 0: argon.confined.v1.Record.server:type_name -> argon.v1.Server
 	28, // 1: argon.confined.v1.Record.machine:type_name -> argon.v1.Machine
