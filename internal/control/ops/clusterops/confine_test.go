@@ -15,7 +15,7 @@ func TestConfinedStatusNamesNoVolume(t *testing.T) {
 		limit := tolerance{st: st, zones: map[string]bool{}}
 		limit.addVolume(&argonv1.Volume{Meta: &argonv1.Meta{Name: "payroll"}, Epoch: 1})
 		res := &argonv1.StatusResponse{Survivability: limit.lowest}
-		ops.Scope{st, confinedTo}.RedactStatus(res)
+		ops.Scope{State: st, ConfinedTo: confinedTo}.RedactStatus(res)
 		if got := res.GetSurvivability().GetDetail(); got == "" || strings.Contains(got, "payroll") != wantName {
 			t.Errorf("confined to %q: detail = %q, want the volume's name: %v", confinedTo, got, wantName)
 		}

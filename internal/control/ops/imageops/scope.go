@@ -17,7 +17,7 @@ func (s Images) CheckImageAccess(ctx context.Context, req *argonv1.CheckImageAcc
 	if req.GetServerId() == "" {
 		return nil, ops.Invalidf("check image access: server_id is required")
 	}
-	fetcher, ref := ops.Scope{st, req.GetServerId()}, ops.ObjectRef{Kind: "image", Key: req.GetId()}
+	fetcher, ref := ops.Scope{State: st, ConfinedTo: req.GetServerId()}, ops.ObjectRef{Kind: "image", Key: req.GetId()}
 	if !fetcher.Has(ref) {
 		return nil, fetcher.ErrNotAssigned(ref)
 	}
