@@ -201,7 +201,7 @@ func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
 	flags.StringVar(&s.cpu, "cpu", "auto", "CPU `MODEL` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a name such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
 	flags.StringVar(&s.balance, "balance", defaults.balance, "automatic rebalancing `MODE`: replicas, auto (replicas and machines), propose or off")
 	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in UTC during which rebalancing may start, such as 22-6; empty means always")
-	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the list of non-public `HOSTS` that images may be downloaded from: addresses, CIDR prefixes or names, each with an optional port")
+	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the allowlist of private `HOSTS` for image downloads: addresses, CIDR prefixes or names, each with an optional port")
 	flags.Var(&s.rate, "balance-rate", "average bytes per second that rebalancing may copy to one server; 0 means no limit")
 	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("maximum concurrent rebalancing moves into or out of a zone; 0 means %d", record.DefaultLinkMoves))
 }

@@ -15,7 +15,7 @@ import (
 type importAllowEdit struct{ add, remove []string }
 
 func (e *importAllowEdit) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringSliceVar(&e.add, "add-import-allow", nil, "add these `HOSTS` to the non-public hosts that images may be downloaded from")
+	cmd.Flags().StringSliceVar(&e.add, "add-import-allow", nil, "add these `HOSTS` to the allowlist of private hosts for image downloads")
 	cmd.Flags().StringSliceVar(&e.remove, "remove-import-allow", nil, "remove these `HOSTS` from the allowlist of private hosts for image downloads")
 	cmd.MarkFlagsMutuallyExclusive("import-allow", "add-import-allow")
 	cmd.MarkFlagsMutuallyExclusive("import-allow", "remove-import-allow")

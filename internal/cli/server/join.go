@@ -55,7 +55,8 @@ func ReadToken(ctx context.Context, sess *session.Session, given string) (string
 func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness *bool) {
 	cmd.Flags().StringVar(address, "address", "", "IP address or hostname at which other servers reach this one (default: autodetected)")
 	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's dedicated link for volume data")
-	cmd.Flags().StringVar(name, "name", HostName(), "name of this server")
+	cmd.Flags().StringVar(name, "name", HostName(), "name of this server (default: the hostname)")
+	cmd.Flags().Lookup("name").DefValue = "" // Keeps this host's name out of the generated reference.
 	cmd.Flags().StringVar(zone, "zone", "", "failure domain: replicas of a volume are spread over zones")
 	cmd.Flags().BoolVar(witness, "witness", false, "make this server a witness, which votes but stores no volumes and runs no machines")
 }
