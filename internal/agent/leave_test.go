@@ -60,7 +60,7 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	<-left
 	// If Leave had not waited for the vote handover, the event would mention the loss of quorum
 	// first.
-	if got, want := w.awaitEvent("server", "a", "unsafe-shutdown"), "stops although volume v has no in-sync replica on another active server"; got != want {
+	if got, want := w.awaitEvent("server", "a", "unsafe-shutdown"), "the server is stopping although volume v has no in-sync replica on another active server"; got != want {
 		t.Errorf("event message = %q, want %q", got, want)
 	}
 }

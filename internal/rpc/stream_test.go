@@ -149,7 +149,7 @@ func TestImportStreams(t *testing.T) {
 	copied := w.diskFor(fake, "copy", make([]byte, len(monday)))
 	for what, bad := range map[string][]byte{"cut": whole[:len(whole)-1], "flipped": flip(whole, len(whole)/2), "longer": append(slices.Clone(whole), 0)} {
 		_, err := w.importVolume("copy", bad)
-		wantError(t, err, connect.CodeInvalidArgument, "volume copy: stream is damaged")
+		wantError(t, err, connect.CodeInvalidArgument, "volume copy: snapshot stream is damaged")
 		if _, err := w.store.Volumes.ByName(t.Context(), "copy"); !errors.Is(err, catalog.ErrNotFound) || !allZero(copied.data) {
 			t.Errorf("%s: damaged stream created a volume or wrote data: %v", what, err)
 		}

@@ -124,7 +124,7 @@ func TestMachines(t *testing.T) {
 				f.machine("m", "a", run, running).Spec.VolumeIds = []string{"v"}
 				return f
 			},
-			want:   &wantMachine{"a", 3, pending, "server a is lost; volume v is in sync only on a: start that server"},
+			want:   &wantMachine{"a", 3, pending, "server a is lost; volume v is in sync only on a, which is down: start that server"},
 			events: []string{"machine-lost"},
 		},
 		{

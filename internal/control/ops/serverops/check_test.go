@@ -62,7 +62,7 @@ func TestMayRemoveServer(t *testing.T) {
 		"has a local volume":                 {changes: changes{alive, local, machine}, says: "volume data is local to it and cannot be moved: remove"},
 		"down with a local volume":           {changes: changes{local}, says: "--force"},
 		"other replica's server was removed": {changes: changes{gone}, says: "--force"},
-		"has the only copy":                  {changes: changes{alive, image}, says: "only copy of image debian [EVACUATE server a]"},
+		"has the only copy":                  {changes: changes{alive, image}, says: "only copy of image debian, so the server cannot be removed [EVACUATE server a]"},
 		"down with the only copy":            {changes: changes{image}, says: "only copy of image debian: start the server"},
 		"another server has a copy":          {changes: changes{alive, copied}},
 		"forced, down":                       {changes: changes{machine, sole}, force: true},

@@ -105,7 +105,7 @@ func TestApplySpec(t *testing.T) {
 	if !proto.Equal(g, before) {
 		t.Errorf("ApplySpec changed the app to %v", g)
 	}
-	for number, want := range map[int]string{2: "volume data-2 belongs to other", 3: "volume data-3 does not exist"} {
+	for number, want := range map[int]string{2: "volume data-2 belongs to other and cannot be used by this instance", 3: "volume data-3 does not exist"} {
 		if err := ApplySpec(st, g, newInstance(number)); err == nil || err.Error() != want {
 			t.Errorf("instance %d: error %v, want %q", number, err, want)
 		}
