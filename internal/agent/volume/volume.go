@@ -206,16 +206,21 @@ func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen 
 	if v.GetRemoving() || inUse(st, v) || seen.yielded {
 		return false
 	}
-	if by := v.GetAttachment().GetRequestedBy(); by != "" && by != serverID && placement.Alive(st, by) {
+	a := v.GetAttachment()
+	if seen.attached.use == unused && a.GetServerId() == serverID && placement.Alive(st, serverID) {
+		// The record is left over from a crashed daemon or a canceled attach on this server. Only an
+		// attach followed by a detach clears it, even if another server has requested the volume.
+		return true
+	}
+	if by := a.GetRequestedBy(); by != "" && by != serverID && placement.Alive(st, by) {
 		return false
 	}
 	work := hasWork(st, v)
 	if seen.attached.use != unused {
 		return work || seen.attached.use == forMaintenance && !seen.ready
 	}
-	a := v.GetAttachment()
 	if a != nil && placement.Alive(st, a.GetServerId()) {
-		return a.GetServerId() == serverID // The attachment is left over from a crashed daemon on this server.
+		return false
 	}
 	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && maintenanceServer(st, v) == serverID
 }

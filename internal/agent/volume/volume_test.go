@@ -67,6 +67,13 @@ func TestNextForVolume(t *testing.T) {
 			change: func(st *catalog.State, _ *argonv1.Volume) { st.Machines.Put("m", withDisk(placed(wantStopped))) },
 		},
 		{
+			name: "release requested, but the attachment exists only in the record",
+			change: func(_ *catalog.State, v *argonv1.Volume) {
+				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a", RequestedBy: "b"}, false
+			},
+			want: demand{use: forMaintenance}, step: attach,
+		},
+		{
 			name: "being removed, attached by a previous daemon",
 			change: func(_ *catalog.State, v *argonv1.Volume) {
 				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "a"}
