@@ -48,11 +48,19 @@ func TestUnrelatedChangesTriggerNoPass(t *testing.T) {
 	for n, before := 2, a.passes.Load(); a.passes.Load() < before+3; n++ {
 		change("m", n) // Repeat until the agent has adopted its guest and reacts to each change.
 	}
-	before := a.passes.Load()
-	for n := range 50 {
-		change("other", n)
+	// Jobs that are left from the agent's start also trigger passes, so measure again until they
+	// have finished. An agent that reacts to the other machine fails every round.
+	var counts []int64
+	for range 20 {
+		before := a.passes.Load()
+		for n := range 50 {
+			change("other", n)
+		}
+		passes := int64(a.passes.Load() - before)
+		if passes <= 10 {
+			return
+		}
+		counts = append(counts, passes)
 	}
-	if passes := a.passes.Load() - before; passes > 10 {
-		t.Errorf("50 changes to another machine triggered %d passes", passes)
-	}
+	t.Errorf("rounds of 50 changes to another machine triggered %v passes, want at most 10", counts)
 }
