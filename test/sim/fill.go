@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"golang.org/x/sync/errgroup"
@@ -48,18 +49,29 @@ func create(ctx context.Context, store *catalog.Store, records []proto.Message) 
 	for len(records) > 0 {
 		some := records[:min(batch, len(records))]
 		records = records[len(some):]
-		g.Go(func() error {
-			txn := store.Txn()
-			for _, r := range some {
-				txn.Create(r)
-			}
-			if err := txn.Commit(ctx); err != nil {
-				return fmt.Errorf("write synthetic records: %w", err)
-			}
-			return nil
-		})
+		g.Go(func() error { return createBatch(ctx, store, some) })
 	}
 	return g.Wait()
+}
+
+// createBatch creates records in one transaction. A new cluster can drop a connection while its
+// voters change, so the transaction is retried. If a retry finds the records, an earlier attempt
+// was committed.
+func createBatch(ctx context.Context, store *catalog.Store, records []proto.Message) error {
+	const attempts = 5
+	for attempt := 1; ; attempt++ {
+		txn := store.Txn()
+		for _, r := range records {
+			txn.Create(r)
+		}
+		err := txn.Commit(ctx)
+		if err == nil || attempt > 1 && errors.Is(err, catalog.ErrExists) {
+			return nil
+		}
+		if attempt == attempts || !catalog.Unavailable(err) && !errors.Is(err, catalog.ErrIndeterminate) {
+			return fmt.Errorf("write synthetic records: %w", err)
+		}
+	}
 }
 
 // serving returns the status that a primary reports for a healthy volume.
