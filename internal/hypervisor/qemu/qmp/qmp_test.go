@@ -62,8 +62,15 @@ func TestClient(t *testing.T) {
 	ours, theirs := net.Pipe()
 	var wg sync.WaitGroup
 	monitor(t, theirs, &wg)
-	events := make(chan Event, 100)
-	c, err := New(t.Context(), ours, func(e Event) { events <- e })
+	// Only the first event is kept. The loop below causes any number of events, and a callback
+	// that blocks would stop the client from reading responses.
+	events := make(chan Event, 1)
+	c, err := New(t.Context(), ours, func(e Event) {
+		select {
+		case events <- e:
+		default:
+		}
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
