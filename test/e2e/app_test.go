@@ -33,7 +33,7 @@ func TestApp(t *testing.T) {
 	}
 	all("one")
 
-	if err := c.ArgonFails(c.S(2), "app", "exec", "web", "--instance", "3", "--", "/web", "fail"); !strings.Contains(err, "exit status 3: it fails") {
+	if err := c.ArgonFails(c.S(2), "app", "exec", "web", "--instance", "3", "--", "/web", "fail"); !strings.Contains(err, "exit status 3: failing as requested") {
 		t.Errorf("failing command returned %q", err)
 	}
 	if out := c.Argon(c.S(2), "app", "logs", "web", "--instance", "3", "-n", "1"); !strings.Contains(out, "3 | beat") {
