@@ -24,7 +24,7 @@ func TestSuccessionIsProven(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cert, err := a.IssueServer(request, &argonv1.Server{Meta: &argonv1.Meta{Id: "x", Name: "x"}, Roles: record.AllRoles(), Address: net.IPv4(127, 0, 0, 1).String()}, "", now)
+		cert, err := a.IssueServer(request, &argonv1.Server{Meta: &argonv1.Meta{Id: "x", Name: "x"}, Roles: record.AllRoles(), Address: net.IPv4(127, 0, 0, 1).String()}, "", time.Now()) // A certificate must not predate its CA.
 		if err != nil {
 			t.Fatal(err)
 		}
