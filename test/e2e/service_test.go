@@ -36,7 +36,7 @@ func newService(t *testing.T, address string) *service {
 	s := &service{t: t, dir: filepath.Join(top, "d"), address: address}
 	must(t, os.Mkdir(s.dir, 0o700))
 	must(t, unix.Mount("tmpfs", s.dir, "tmpfs", 0, "size=400m"))
-	t.Cleanup(func() { must(t, unix.Unmount(s.dir, 0)) })
+	t.Cleanup(func() { harness.Unmount(t, s.dir) })
 	s.socket, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram", Name: filepath.Join(top, "notify")})
 	must(t, err)
 	t.Cleanup(func() { _ = s.socket.Close() })

@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 	"github.com/argon-cluster/argon/test/soak"
@@ -29,7 +27,7 @@ func TestDiskMovesAndClusterShrinks(t *testing.T) {
 	}
 
 	must(t, s2.Kill(t.Context()))
-	must(t, unix.Unmount(filepath.Join(s2.Dir, "disks", "d1"), 0))
+	harness.Unmount(t, filepath.Join(s2.Dir, "disks", "d1"))
 	c.Eventually("s2 is lost", func() bool { return strings.Contains(c.Argon(s1, "server", "ls"), "lost") })
 	c.Argon(s1, "disk", "add", "s1", device.Path, "--yes")
 	verifyData(t, c, s1, l)

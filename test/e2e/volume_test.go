@@ -151,7 +151,7 @@ func TestFullDisk(t *testing.T) {
 	must(t, err)
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1g,mode=0700"))
 	t.Cleanup(func() {
-		must(t, unix.Unmount(dir, 0))
+		harness.Unmount(t, dir)
 		must(t, os.Remove(dir))
 	})
 	c := harness.Up(t, devcluster.Options{Servers: 3, Dir: filepath.Join(dir, "c")})

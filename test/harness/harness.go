@@ -139,6 +139,16 @@ func stop(c *devcluster.Cluster) error {
 	return nil
 }
 
+// Unmount unmounts dir. It fails the test if the file system is still in use after Timeout.
+func Unmount(t testing.TB, dir string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	defer cancel()
+	if err := devcluster.Unmount(ctx, dir); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // For returns a handle to the same cluster for a subtest.
 func (c *Cluster) For(t testing.TB) *Cluster { return &Cluster{Cluster: c.Cluster, T: t} }
 

@@ -67,13 +67,28 @@ func mount(ctx context.Context, disk, dir string) error {
 	return command(ctx, "mount", "-o", "loop", disk, dir)
 }
 
+// Unmount unmounts dir. While the file system is busy, it retries until ctx is done.
+//
+// A file system can be busy briefly after its last user has closed its files: a child process
+// that another goroutine has forked holds a copy of every file descriptor until it calls exec.
+func Unmount(ctx context.Context, dir string) error {
+	err := unix.Unmount(dir, 0)
+	for errors.Is(err, unix.EBUSY) && pause(ctx) == nil {
+		err = unix.Unmount(dir, 0)
+	}
+	if err != nil {
+		return fmt.Errorf("unmount %s: %w", dir, err)
+	}
+	return nil
+}
+
 // unmount unmounts dir and waits until no loop device uses the disk file. Mounting the file again
 // any earlier would reuse the kernel's old file system state instead of reading the file.
 func unmount(ctx context.Context, disk, dir string) error {
 	if !mounted(dir) {
 		return nil
 	}
-	if err := command(ctx, "umount", dir); err != nil {
+	if err := Unmount(ctx, dir); err != nil {
 		return err
 	}
 	for {
