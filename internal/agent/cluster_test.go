@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
@@ -504,7 +505,7 @@ func TestConnectWhileDetaching(t *testing.T) {
 	}
 	volumes.holdDetach.Store(nil)
 	close(detach.release)
-	if c := <-again; reconcile.Closed(c.Done()) {
+	if c := <-again; chans.IsClosed(c.Done()) {
 		t.Error("connection closed immediately")
 	} else {
 		c.Close()

@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // startAppServices serves the cluster services for one app instance on each server, and returns
@@ -158,7 +158,7 @@ type register interface {
 // channel is closed.
 func swap(ctx context.Context, h *catalogtest.History, r register, who uint64, until <-chan struct{}) {
 	id := h.Client()
-	for round := uint64(1); !loop.IsClosed(until); round++ {
+	for round := uint64(1); !chans.IsClosed(until); round++ {
 		bounded, cancel := context.WithTimeout(ctx, 3*time.Second)
 		out := h.Record(id, catalogtest.Input{}, func() catalogtest.Output { return r.read(bounded) })
 		if !out.Unknown {
@@ -227,7 +227,7 @@ func locksDoNotOverlap(t *testing.T, copies []*client.Client, killed <-chan stru
 	for _, c := range copies {
 		for range 2 {
 			all.Go(func() {
-				for !loop.IsClosed(killed) {
+				for !chans.IsClosed(killed) {
 					ctx, cancel := context.WithTimeout(t.Context(), timeout)
 					l, err := c.Lock(ctx, "x")
 					cancel()
@@ -261,7 +261,7 @@ func queueLosesNothing(t *testing.T, copies []*client.Client, killed <-chan stru
 	var adding, working sync.WaitGroup
 	for i, c := range copies {
 		adding.Go(func() {
-			for n := 0; !loop.IsClosed(killed); n++ {
+			for n := 0; !chans.IsClosed(killed); n++ {
 				task := fmt.Sprintf("%d-%d", i, n)
 				if c.Queue("q").Add(t.Context(), []byte(task)) == nil {
 					mu.Lock()

@@ -8,8 +8,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/cluster/membership"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 func (s *testServer) appEtcd() *clientv3.Client {
@@ -53,7 +53,7 @@ func TestAppEtcdFollowsVoters(t *testing.T) {
 	if a.member.appEtcd.Running() {
 		t.Error("app etcd is running before its first use")
 	}
-	if a.appEtcd(); !loop.IsClosed(a.member.appEtcd.Ready()) {
+	if a.appEtcd(); !chans.IsClosed(a.member.appEtcd.Ready()) {
 		t.Error("app etcd was recorded before it was ready; if stopped now, it might never become ready")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)

@@ -25,7 +25,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/discovery"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/cluster/maintenance"
 	"github.com/argon-cluster/argon/internal/cluster/membership"
@@ -34,6 +33,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // Errors that callers can test for with errors.Is.
@@ -372,17 +372,17 @@ func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}
 	defer found()
 	for {
 		err := p.TryOpenUntil(ctx, news)
-		if loop.IsClosed(p.Credentials.Superseded.Done) {
+		if chans.IsClosed(p.Credentials.Superseded.Done) {
 			return m.noteSuperseded()
 		}
-		if loop.IsClosed(p.Credentials.Removed.Done) {
+		if chans.IsClosed(p.Credentials.Removed.Done) {
 			return p.CheckMembership(nil)
 		}
 		retry := catalog.Unavailable(err) || errors.Is(err, etcd.ErrConfined) // After ErrConfined, the next attempt uses the typed RPCs for confined servers instead of the etcd API.
-		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !loop.IsClosed(news) || ctx.Err() != nil {
+		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !chans.IsClosed(news) || ctx.Err() != nil {
 			return err
 		}
-		if loop.IsClosed(news) {
+		if chans.IsClosed(news) {
 			news = m.endpointsChanged()
 			m.mu.Lock()
 			p.Client.SetEndpoints(m.endpointsLocked()...)

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/access"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // A removed server cannot read, write or renew a lease, and learns that it was removed.
@@ -56,7 +56,7 @@ func TestRemovedServer(t *testing.T) {
 	if err := b.member.Membership.Run(ctx, b.view); !errors.Is(err, identity.ErrRemoved) {
 		t.Errorf("running server: %v, want ErrRemoved", err)
 	}
-	if !loop.IsClosed(b.member.Removed()) {
+	if !chans.IsClosed(b.member.Removed()) {
 		t.Error("Removed is not closed, so a daemon waiting for its view would not notice")
 	}
 

@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // A join that fails after the server was admitted leaves it configured as a member. A join that
@@ -29,8 +30,8 @@ func TestHalfJoined(t *testing.T) {
 		_, err := configure(t.Context(), s, "", "", func(string) (*argonv1.JoinResponse, error) { return nil, errors.Join(do(), failed) })
 		return err
 	}
-	if err := join(func() error { return nil }); !errors.Is(err, failed) || isClosed(s.configured) {
-		t.Errorf("not admitted: %v, configured %v", err, isClosed(s.configured))
+	if err := join(func() error { return nil }); !errors.Is(err, failed) || chans.IsClosed(s.configured) {
+		t.Errorf("not admitted: %v, configured %v", err, chans.IsClosed(s.configured))
 	}
 	for what, do := range []func() error{
 		func() error {
@@ -40,8 +41,8 @@ func TestHalfJoined(t *testing.T) {
 		},
 		func() error { return cluster.ErrConfigured },
 	} {
-		if err := join(do); !errors.Is(err, failed) || !isClosed(s.configured) {
-			t.Errorf("step %d: %v, configured %v", what, err, isClosed(s.configured))
+		if err := join(do); !errors.Is(err, failed) || !chans.IsClosed(s.configured) {
+			t.Errorf("step %d: %v, configured %v", what, err, chans.IsClosed(s.configured))
 		}
 	}
 }

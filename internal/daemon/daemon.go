@@ -26,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -195,7 +196,7 @@ func (s *server) run(ctx context.Context) error {
 		s.setListeners(ports)
 	}
 	defer func() {
-		if isClosed(s.listening) {
+		if chans.IsClosed(s.listening) {
 			s.ports.close()
 		}
 	}()
@@ -224,7 +225,7 @@ func (s *server) run(ctx context.Context) error {
 	})
 	s.Log.Info("serving", "socket", s.paths.adminSocket(), "dir", s.Dir)
 	g.Go(func() error { return s.reportCondition(ctx) })
-	if !isClosed(s.configured) {
+	if !chans.IsClosed(s.configured) {
 		if err := s.Supervisor.Ready(ctx); err != nil {
 			s.Log.Error("failed to notify supervisor of readiness", "err", err)
 		}
@@ -292,28 +293,19 @@ const waitingForQuorum = "waiting for quorum; start the other voters"
 // Condition implements rpc.Local.
 func (s *server) Condition() (state argonv1.ClusterState, detail string) {
 	switch {
-	case !isClosed(s.configured):
+	case !chans.IsClosed(s.configured):
 		return argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED, ""
-	case !isClosed(s.ready):
+	case !chans.IsClosed(s.ready):
 		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server is " + waitingForQuorum
 	}
 	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // applyMembership calls do, which performs the Init or Join on behalf of configure. It first opens
 // the ports, so that they are listening before the server's address is announced to other servers.
 // The caller must hold s.configuring.
 func applyMembership[R any](ctx context.Context, s *server, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
-	if isClosed(s.listening) {
+	if chans.IsClosed(s.listening) {
 		res, err := do(requested)
 		s.markConfigured()
 		return res, err
@@ -342,7 +334,7 @@ func applyMembership[R any](ctx context.Context, s *server, requested, peerAddre
 // markConfigured lets the member components start if the server has been admitted. A join can fail
 // after admission; the server is then a member and keeps retrying its startup.
 func (s *server) markConfigured() {
-	if s.member.Configured() && !isClosed(s.configured) {
+	if s.member.Configured() && !chans.IsClosed(s.configured) {
 		close(s.configured)
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/discovery"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
@@ -167,7 +168,7 @@ func (s *server) reportCondition(ctx context.Context) error {
 		{"serving; " + waitingForQuorum, s.ready},
 		{"serving as a cluster member", nil},
 	} {
-		if step.until != nil && isClosed(step.until) {
+		if step.until != nil && chans.IsClosed(step.until) {
 			continue
 		}
 		s.reportStatus(ctx, true, step.text)

@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
 )
@@ -209,7 +210,7 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 func (cp *checkpoints) dropSave(ctx context.Context, g *guest, saver hypervisor.Saver) {
 	ctx, cancel := withHypervisorTimeout(context.WithoutCancel(ctx), cp.Tick)
 	defer cancel()
-	if err := saver.DropSave(ctx); err != nil && !reconcile.Closed(g.handle.Done()) {
+	if err := saver.DropSave(ctx); err != nil && !chans.IsClosed(g.handle.Done()) {
 		cp.Log.Warn("failed to release resources prepared for saving guest", "guest", g.id, "err", err)
 	}
 }

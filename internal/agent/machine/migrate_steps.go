@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -193,10 +194,10 @@ func (mg *migrations) serverName(id string) string {
 func (mg *migrations) abort(ctx context.Context, m *argonv1.Machine, g *guest, why string) error {
 	// Finish the abort even if the daemon is shutting down.
 	ctx = context.WithoutCancel(ctx)
-	if g != nil && g.handle != nil && !reconcile.Closed(g.handle.Done()) {
+	if g != nil && g.handle != nil && !chans.IsClosed(g.handle.Done()) {
 		bounded, cancel := context.WithTimeout(ctx, stopSendingTimeout)
 		defer cancel()
-		if err := mg.stopSending(bounded, g); err != nil && !reconcile.Closed(g.handle.Done()) {
+		if err := mg.stopSending(bounded, g); err != nil && !chans.IsClosed(g.handle.Done()) {
 			return fmt.Errorf("cancel outgoing migration: %w", err)
 		}
 	}

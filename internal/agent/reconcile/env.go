@@ -53,16 +53,6 @@ func (env *Env) Emit(ctx context.Context, e *argonv1.Event) {
 	}
 }
 
-// Closed reports whether c is closed, without blocking.
-func Closed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
-
 // ErrStale means that a record changed after a decision was based on it. It is not a failure: the
 // decision is made again once the view shows the change.
 var ErrStale = errors.New("catalog record changed concurrently")

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	device "github.com/argon-cluster/argon/internal/volume"
 )
@@ -73,7 +73,7 @@ func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection
 			err = nil
 		}
 		rc.mu.Unlock()
-		if err == nil && reconcile.Closed(ready) {
+		if err == nil && chans.IsClosed(ready) {
 			return c, nil
 		}
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	device "github.com/argon-cluster/argon/internal/volume"
 )
@@ -45,14 +46,14 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 		// This server is detaching the volume. If the guest keeps running, the volume is attached
 		// again.
 		return DiskState{Held: true, WaitReason: fmt.Sprintf("volume %s is being detached", name)}
-	case reconcile.Closed(v.attachment.Done()):
+	case chans.IsClosed(v.attachment.Done()):
 		over := fmt.Sprintf("volume %s: %v", name, cmp.Or(v.attachment.Err(), errEnded))
 		return DiskState{Held: true, WaitReason: over, FailReason: over}
 	}
 	switch st := v.attachment.Status(); {
 	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_FULL:
 		return DiskState{Held: true, Full: true, WaitReason: fmt.Sprintf("volume %s is full: %s", name, st.GetDetail())}
-	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_WAITING || !reconcile.Closed(v.attachment.Ready()):
+	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_WAITING || !chans.IsClosed(v.attachment.Ready()):
 		return DiskState{Held: true, WaitReason: fmt.Sprintf("volume %s is waiting %s", name, st.GetDetail())}
 	}
 	return DiskState{Held: true}
@@ -62,7 +63,7 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 func (p *Pass) Serves(volumeID, machineID string) bool {
 	v := p.rc.volumes[volumeID]
 	return v != nil && v.attachment != nil && v.attached.use == forMachine && v.attached.machineID == machineID &&
-		!v.detaching && !reconcile.Closed(v.attachment.Done()) && reconcile.Closed(v.attachment.Ready())
+		!v.detaching && !chans.IsClosed(v.attachment.Done()) && chans.IsClosed(v.attachment.Ready())
 }
 
 // AttachedForMachine reports whether a volume is attached for a machine. A standby does not count.
@@ -80,7 +81,7 @@ func (rc *Reconciler) Disk(volumeID, machineID string) (disk hypervisor.Disk, re
 	if v == nil || v.attachment == nil || v.attached.machineID != machineID {
 		return hypervisor.Disk{}, false, reconcile.ErrStale
 	}
-	return v.attachment.Disk(), reconcile.Closed(v.attachment.Ready()), nil
+	return v.attachment.Disk(), chans.IsClosed(v.attachment.Ready()), nil
 }
 
 // JoinSnapshot joins a group snapshot of attached volumes. See Driver.JoinSnapshot.

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -56,7 +57,7 @@ func (rc *Reconciler) volume(id string) *volume {
 func (v *volume) observe(now time.Time) volumeSeen {
 	s := volumeSeen{attached: v.attached, connections: v.connections, yielded: now.Sub(v.yielded) < yieldTime}
 	if v.attachment != nil {
-		s.ready, s.ended = reconcile.Closed(v.attachment.Ready()), reconcile.Closed(v.attachment.Done())
+		s.ready, s.ended = chans.IsClosed(v.attachment.Ready()), chans.IsClosed(v.attachment.Done())
 	}
 	return s
 }

@@ -15,7 +15,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // appGuard protects one member of the app etcd. It limits the cost of every request, and limits a
@@ -48,7 +48,7 @@ func (g *appGuard) options(self string) []grpc.ServerOption {
 // server returns the member while it runs. etcd panics if its store is read after it has stopped.
 func (g *appGuard) server() (*etcdserver.EtcdServer, error) {
 	e := g.etcd.Load()
-	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) {
+	if e == nil || chans.IsClosed(e.Embedded.Server.StoppingNotify()) {
 		return nil, status.Error(codes.Unavailable, "app etcd is starting or stopping")
 	}
 	return e.Embedded.Server, nil

@@ -18,9 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/cluster/confined"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // Policy enforces what other servers may do with one voter's etcd members.
@@ -54,7 +54,7 @@ func (c *Policy) Init(log *slog.Logger) {
 // backend returns this voter's catalog for a request to the gateway.
 func (c *Policy) backend() (confined.Backend, error) {
 	e := c.etcd.Load()
-	if e == nil || loop.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
+	if e == nil || chans.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
 		return confined.Backend{}, status.Error(codes.Unavailable, "this voter's etcd is starting or stopping")
 	}
 	return confined.Backend{Store: e.Local, View: c.View.Load(), Leases: e.Leases, StartAppEtcd: etcd.RequestAppEtcd}, nil

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/confined"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // This file denies a removed server all access to a voter's etcds, regardless of its certificate
@@ -75,7 +75,7 @@ func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	if c.isEtcdMember(serverID) {
 		return true
 	}
-	if st != nil || loop.IsClosed(server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
+	if st != nil || chans.IsClosed(server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
 		return false
 	}
 	// A voter that has just started has no view yet, but must already serve other servers, so read

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // Member is this server's member of one etcd cluster. A server has two: one for the catalog and one
@@ -92,7 +92,7 @@ func (s *Member) Remove() error {
 func (s *Member) Secret(ctx context.Context, name string) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.etcd == nil || loop.IsClosed(s.etcd.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
+	if s.etcd == nil || chans.IsClosed(s.etcd.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
 		return nil, errors.New("this server has no replica of the catalog")
 	}
 	own := v3client.New(s.etcd.Embedded.Server)
@@ -148,7 +148,7 @@ func (s *Member) ID() (id uint64, failed bool) {
 	if s.etcd == nil {
 		return s.id, s.id != 0
 	}
-	return s.id, loop.IsClosed(s.etcd.failed)
+	return s.id, chans.IsClosed(s.etcd.failed)
 }
 
 // Leading returns this server's etcd if it is the Raft leader, and nil otherwise.

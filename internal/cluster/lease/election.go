@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // Election elects the leader of the cluster. All fields are required.
@@ -77,7 +78,7 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 		won, err := Campaign(attempt, p, lease, term > claimed)
 		end()
 		switch {
-		case won == 0 && loop.IsClosed(elected):
+		case won == 0 && chans.IsClosed(elected):
 			continue
 		case errLog.Report(ctx, err):
 		case won > 0:

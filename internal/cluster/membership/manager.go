@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // Manager reconciles the membership of the catalog etcd and of the app etcd. Every server runs Run,
@@ -74,13 +75,13 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 	for ctx.Err() == nil {
 		changed := view.Changed()
 		wait := time.Duration(-1)
-		if st, changes := feed.Take(); st == nil && loop.IsClosed(p.Credentials.Removed.Done) {
+		if st, changes := feed.Take(); st == nil && chans.IsClosed(p.Credentials.Removed.Done) {
 			return p.CheckMembership(nil)
 		} else if st != nil {
 			m.ServerCount.Store(int64(st.Servers.Len()))
 			serversChanged = serversChanged || changes.Any(catalog.KindServer)
 			own := st.Servers.Get(p.Identity.ServerID)
-			if loop.IsClosed(p.Credentials.Removed.Done) { // A removed server's view receives no more updates.
+			if chans.IsClosed(p.Credentials.Removed.Done) { // A removed server's view receives no more updates.
 				own = nil
 			}
 			removed := p.CheckMembership(own)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
@@ -111,7 +112,7 @@ func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 			case off == elsewhere && file == "layer-00000000.data":
 				close(held)
 				<-release
-			case file == "layer-00000002.data" && isClosed(release):
+			case file == "layer-00000002.data" && chans.IsClosed(release):
 				<-punched
 			}
 		},
@@ -155,15 +156,6 @@ func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 	}
 }
 
-func isClosed(c chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
-
 // A hole scan of a large volume does not block a snapshot for its whole duration.
 func TestExtentsDoesNotBlockSnapshot(t *testing.T) {
 	var held, release chan struct{}
@@ -173,7 +165,7 @@ func TestExtentsDoesNotBlockSnapshot(t *testing.T) {
 		before: func(_ string, off int64) {
 			switch {
 			case held == nil:
-			case !isClosed(held):
+			case !chans.IsClosed(held):
 				close(held)
 				<-release
 			case off > 512<<20:
@@ -218,7 +210,7 @@ func TestUsageDoesNotBlockSnapshot(t *testing.T) {
 	var held, release chan struct{}
 	w := hookFS{
 		before: func(string, int64) {
-			if held != nil && !isClosed(held) {
+			if held != nil && !chans.IsClosed(held) {
 				close(held)
 				<-release
 			}

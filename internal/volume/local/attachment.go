@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
@@ -237,21 +238,12 @@ func (a *attachment) Status() *argonv1.VolumeStatus {
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_FULL, "the server's disk is full: free up space on it"
 	case a.failed != nil:
 		st.Detail = "but the server's disk failed: writes are rejected and some may be lost; after repairing the disk, restart the workload that uses the volume"
-	case !isClosed(a.opened) && a.openErr != nil:
+	case !chans.IsClosed(a.opened) && a.openErr != nil:
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, fmt.Sprintf("for the volume file: %v", a.openErr)
-	case !isClosed(a.opened):
+	case !chans.IsClosed(a.opened):
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, "for the server's disk to finish earlier requests"
 	}
 	return st
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // Detach implements volume.Attachment.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
@@ -164,7 +165,7 @@ func (a *attachment) diskError() error {
 
 // Extents implements nbd.Extents.
 func (a *attachment) Extents(off, length int64, found func(n int64, hole, zero bool) (more bool)) error {
-	if !isClosed(a.opened) {
+	if !chans.IsClosed(a.opened) {
 		return nil
 	}
 	for end := off + length; off < end; {

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"sync"
+
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // Manager manages a set of replicas. It is implemented by Store and Disks.
@@ -108,7 +110,7 @@ func (d *Disks) Remove(volumeID string, replicaID uint32) error {
 		return r.store.Remove(volumeID, replicaID)
 	}
 	for _, s := range d.all() {
-		if isClosed(s.suspension()) {
+		if chans.IsClosed(s.suspension()) {
 			continue
 		}
 		if _, err := s.opts.FS.ReadDir(s.dirOf(volumeID, replicaID)); err == nil {

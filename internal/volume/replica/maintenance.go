@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -142,7 +143,7 @@ func (r *Replica) Flattened() uint64 {
 // Usage returns the bytes that the replica uses on disk, and how many of them only its snapshots
 // use.
 func (r *Replica) Usage() (used, snapshots uint64, err error) {
-	if isClosed(r.store.suspension()) { // do not block the measurement of the other disks
+	if chans.IsClosed(r.store.suspension()) { // do not block the measurement of the other disks
 		return 0, 0, ErrSuspended
 	}
 	r.maintenance.Lock()

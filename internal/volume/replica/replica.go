@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -77,7 +78,7 @@ func (r *Replica) awaitFailure() (failed bool) {
 // lower epochs are rejected permanently, and no operation of an earlier session is running or can
 // start (I4). Within an epoch, the newest session wins.
 func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
-	if isClosed(r.store.suspension()) {
+	if chans.IsClosed(r.store.suspension()) {
 		return nil, wire.Info{}, ErrSuspended
 	}
 	defer r.store.stalls.end(r.store.stalls.begin())

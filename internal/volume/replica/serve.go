@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/cork"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/readowner"
@@ -65,7 +66,7 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 	c.workers.Go(c.work)
 	c.workers.Wait()
 	// A session that was not closed cleanly stays unused until the next session replaces it.
-	if isClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrTruncated) || ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
+	if chans.IsClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrTruncated) || ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
 		return nil
 	}
 	return c.err

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -278,7 +279,7 @@ func (s *Store) initialIncarnation() uint64 {
 func (s *Store) Suspend() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !isClosed(s.suspended) {
+	if !chans.IsClosed(s.suspended) {
 		close(s.suspended)
 	}
 }
@@ -287,7 +288,7 @@ func (s *Store) Suspend() {
 func (s *Store) Resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if isClosed(s.suspended) {
+	if chans.IsClosed(s.suspended) {
 		s.suspended = make(chan struct{})
 	}
 }
@@ -297,15 +298,6 @@ func (s *Store) suspension() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.suspended
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // Get returns a replica, or ErrNotFound.

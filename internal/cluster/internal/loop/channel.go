@@ -5,16 +5,6 @@ import (
 	"sync"
 )
 
-// IsClosed reports whether c is closed. Nothing must ever be sent on c.
-func IsClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
-
 // UntilClosed returns a context that is canceled when stop is closed. The caller must call end.
 func UntilClosed(ctx context.Context, stop <-chan struct{}) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(ctx)
