@@ -185,8 +185,9 @@ proto-accept: ## Accept the current schema as the compatibility baseline
 proto-check: ## Lint the API, and check for breaking changes and stale generated files
 	$(BUF) lint
 	$(BUF) breaking --against $(ACCEPTED)
-	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(BUF) generate --output "$$out" && \
-		diff -r --exclude='*.proto' --exclude='*.binpb.gz' --exclude=errcode "$$out/api" api || { echo "proto-check: generated code is stale: run make generate" >&2; exit 1; }
+	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(BUF) generate --output "$$out/fresh" && \
+		grep -rlE '^// Code generated .* DO NOT EDIT\.$$' api | xargs cp --parents -t "$$out" && \
+		diff -r "$$out/fresh/api" "$$out/api" || { echo "proto-check: generated code is stale: run make generate" >&2; exit 1; }
 	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(REFERENCE) "$$out" && \
 		diff -u docs/reference/cli.md "$$out/cli.md" && diff -u docs/reference/api.md "$$out/api.md" || \
 		{ echo "proto-check: docs/reference is stale: run make generate" >&2; exit 1; }
