@@ -189,7 +189,7 @@ var (
 )
 
 // properties are the parts of a descriptor that do not depend on the record type.
-type properties struct{ inState, transactional, leaf, private bool }
+type properties struct{ inState, named, transactional, leaf, private bool }
 
 // kindOfRecord returns the kind of a record, or nil if a State does not hold that kind.
 func kindOfRecord(r Record) kind {
@@ -214,7 +214,7 @@ func kindOf(r Ref) kind {
 func (t descriptor[T]) name() string { return t.kind }
 
 func (t descriptor[T]) properties() properties {
-	return properties{inState: t.records != nil, transactional: t.transactional, leaf: t.leaf, private: t.privacy.redact != nil}
+	return properties{inState: t.records != nil, named: t.nameOf != nil, transactional: t.transactional, leaf: t.leaf, private: t.privacy.redact != nil}
 }
 
 func (t descriptor[T]) describes(r Record) bool {

@@ -6,7 +6,7 @@ import (
 
 // This file declares each record kind once. A descriptor determines how records are stored and
 // indexed, which servers receive them, and which fields are private. A new kind needs a constant,
-// a descriptor and an entry in kinds, and a field in State.
+// a descriptor and an entry in kinds, and a field in State. CONTRIBUTING.md lists the other steps.
 
 // These are the kinds of records in a State.
 const (
@@ -146,3 +146,13 @@ var (
 
 // kinds lists every descriptor.
 var kinds = []kind{servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, clients, tokens, leases, volumeStatus, usage}
+
+// NamedKinds returns the kinds whose records have a Meta. Users address these records by name.
+func NamedKinds() (names []string) {
+	for _, k := range kinds {
+		if k.properties().named {
+			names = append(names, k.name())
+		}
+	}
+	return names
+}
