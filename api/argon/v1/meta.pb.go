@@ -44,8 +44,11 @@ type Meta struct {
 	LastChange *Change `protobuf:"bytes,7,opt,name=last_change,json=lastChange,proto3" json:"last_change,omitempty"`
 	// For volumes, machines and apps only: the record cannot be removed while this is set.
 	DeletionProtection bool `protobuf:"varint,8,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The sorted keys of the labels that were copied from another record, such as the source of a clone,
+	// and that no user has set since. Pruning ignores these labels.
+	InheritedLabels []string `protobuf:"bytes,9,rep,name=inherited_labels,json=inheritedLabels,proto3" json:"inherited_labels,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
@@ -132,6 +135,13 @@ func (x *Meta) GetDeletionProtection() bool {
 		return x.DeletionProtection
 	}
 	return false
+}
+
+func (x *Meta) GetInheritedLabels() []string {
+	if x != nil {
+		return x.InheritedLabels
+	}
+	return nil
 }
 
 // Change records who changed a record.
@@ -333,7 +343,7 @@ var File_argon_v1_meta_proto protoreflect.FileDescriptor
 
 const file_argon_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfa\x02\n" +
+	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x03\n" +
 	"\x04Meta\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -343,7 +353,8 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"\x10created_revision\x18\x06 \x01(\x03R\x0fcreatedRevision\x121\n" +
 	"\vlast_change\x18\a \x01(\v2\x10.argon.v1.ChangeR\n" +
 	"lastChange\x12/\n" +
-	"\x13deletion_protection\x18\b \x01(\bR\x12deletionProtection\x1a9\n" +
+	"\x13deletion_protection\x18\b \x01(\bR\x12deletionProtection\x12)\n" +
+	"\x10inherited_labels\x18\t \x03(\tR\x0finheritedLabels\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +

@@ -445,7 +445,8 @@ type PlanApplyRequest struct {
 	Files []*ManifestFile        `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
 	// If not empty, the plan also prunes resources. A resource is pruned if it has all of these labels,
 	// is not declared in any document, and is not used by a document or a remaining resource. The plan
-	// fails with ERROR_REASON_PROTECTED if such a resource has deletion protection.
+	// fails with ERROR_REASON_PROTECTED if such a resource has deletion protection. Labels that a clone
+	// inherited (Meta.inherited_labels) do not count.
 	PruneSelector map[string]string `protobuf:"bytes,2,rep,name=prune_selector,json=pruneSelector,proto3" json:"prune_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
