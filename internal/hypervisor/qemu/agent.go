@@ -28,42 +28,49 @@ const (
 	maxInfoFieldLen = 100
 )
 
-// withAgent connects to the guest agent and calls fn. Sessions are serialized per guest.
-func (g *guest) withAgent(ctx context.Context, limit time.Duration, fn func(context.Context, *qga.Client) error) error {
+// guestAgent is the channel to the QEMU guest agent of one guest.
+type guestAgent struct {
+	monitor *monitor
+	// busy is a context-aware mutex that is held for the duration of a session.
+	busy chan struct{}
+}
+
+// session connects to the guest agent and calls fn. Sessions are serialized per guest.
+func (a *guestAgent) session(ctx context.Context, limit time.Duration, fn func(context.Context, *qga.Client) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	select {
-	case g.agent <- struct{}{}:
-		defer func() { <-g.agent }()
+	case a.busy <- struct{}{}:
+		defer func() { <-a.busy }()
 	case <-ctx.Done():
-		return fmt.Errorf("guest %s: guest agent is busy: %w", g.id, ctx.Err())
+		return fmt.Errorf("guest %s: guest agent is busy: %w", a.monitor.id, ctx.Err())
 	}
-	if err := g.checkAgentChannel(ctx); err != nil {
+	if err := a.checkChannel(ctx); err != nil {
 		return err
 	}
-	conn, err := dial(ctx, agentSocket(g.dir), g.pid)
+	conn, err := dial(ctx, agentSocket(a.monitor.dir), a.monitor.pid)
 	if err != nil {
-		return fmt.Errorf("guest %s: %w", g.id, errors.Join(hypervisor.ErrNoAgent, err))
+		return fmt.Errorf("guest %s: %w", a.monitor.id, errors.Join(hypervisor.ErrNoAgent, err))
 	}
 	client, err := qga.New(ctx, conn)
 	if err != nil {
-		return fmt.Errorf("guest %s: %w", g.id, errors.Join(hypervisor.ErrNoAgent, err))
+		return fmt.Errorf("guest %s: %w", a.monitor.id, errors.Join(hypervisor.ErrNoAgent, err))
 	}
 	defer client.Close()
 	if err := fn(ctx, client); err != nil {
-		return fmt.Errorf("guest %s: guest agent: %w", g.id, err)
+		return fmt.Errorf("guest %s: guest agent: %w", a.monitor.id, err)
 	}
 	return nil
 }
 
-// checkAgentChannel returns ErrNoAgent unless QEMU reports that the guest has the agent channel
+// checkChannel returns ErrNoAgent unless QEMU reports that the guest has the agent channel
 // open. A command sent to a closed channel would be executed by an agent that starts later.
-func (g *guest) checkAgentChannel(ctx context.Context) error {
+func (a *guestAgent) checkChannel(ctx context.Context) error {
 	var channels []struct {
 		Label string `json:"label"`
 		Open  bool   `json:"frontend-open"`
 	}
-	if err := g.execute(ctx, "query-chardev", &channels); err != nil {
+	if err := a.monitor.execute(ctx, "query-chardev", &channels); err != nil {
 		return err
 	}
 	for _, c := range channels {
@@ -71,13 +78,13 @@ func (g *guest) checkAgentChannel(ctx context.Context) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrNoAgent)
+	return fmt.Errorf("guest %s: %w", a.monitor.id, hypervisor.ErrNoAgent)
 }
 
 // Info implements hypervisor.GuestAgent.
 func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 	var info hypervisor.Info
-	err := g.withAgent(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
+	err := g.agent.session(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
 		var name struct {
 			Name string `json:"host-name"`
 		}
@@ -155,14 +162,14 @@ func printable(s string, limit int) string {
 
 // Freeze implements hypervisor.Freezer.
 func (g *guest) Freeze(ctx context.Context) error {
-	return g.withAgent(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
+	return g.agent.session(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
 		return c.Execute(ctx, "guest-fsfreeze-freeze", nil, nil)
 	})
 }
 
 // Thaw implements hypervisor.Freezer.
 func (g *guest) Thaw(ctx context.Context) error {
-	return g.withAgent(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
+	return g.agent.session(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
 		return c.Execute(ctx, "guest-fsfreeze-thaw", nil, nil)
 	})
 }
@@ -174,10 +181,10 @@ const clockSlack = 2 * time.Second
 // error if the guest lacks the program for that, even though the system clock was set. In that case
 // SetClock reads the clock back to check it. Timer ticks that the guest missed are not reinjected.
 func (g *guest) SetClock(ctx context.Context) error {
-	if err := g.execute(ctx, "rtc-reset-reinjection", nil); err != nil {
+	if err := g.monitor.execute(ctx, "rtc-reset-reinjection", nil); err != nil {
 		return err
 	}
-	return g.withAgent(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
+	return g.agent.session(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
 		refusal := new(qga.Error)
 		err := c.Execute(ctx, "guest-set-time", map[string]int64{"time": time.Now().UnixNano()}, nil)
 		if !errors.As(err, &refusal) {
@@ -193,7 +200,7 @@ func (g *guest) SetClock(ctx context.Context) error {
 
 // PowerDown implements hypervisor.Guest.
 func (g *guest) PowerDown(ctx context.Context) error {
-	err := g.withAgent(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
+	err := g.agent.session(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
 		short, cancel := context.WithTimeout(ctx, shutdownTimeout)
 		defer cancel()
 		err := c.Execute(short, "guest-shutdown", map[string]string{"mode": "powerdown"}, nil)
@@ -215,5 +222,5 @@ func (g *guest) PowerDown(ctx context.Context) error {
 
 // PressPower implements hypervisor.Guest.
 func (g *guest) PressPower(ctx context.Context) error {
-	return g.execute(ctx, "system_powerdown", nil)
+	return g.monitor.execute(ctx, "system_powerdown", nil)
 }

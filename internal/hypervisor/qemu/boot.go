@@ -57,14 +57,14 @@ func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, kind hyperv
 		device = peripherals + nicID(0)
 	case kind == hypervisor.FromFloppy && s.Model.FloppyDrive:
 		var bus string
-		if err := g.executeWith(ctx, "qom-get", map[string]string{"path": peripherals + floppyID, "property": "parent_bus"}, &bus); err != nil {
+		if err := g.monitor.executeWith(ctx, "qom-get", map[string]string{"path": peripherals + floppyID, "property": "parent_bus"}, &bus); err != nil {
 			return err
 		}
 		device, name = path.Dir(bus), "bootindexA" // the property belongs to the floppy controller
 	default:
 		return nil
 	}
-	return g.executeWith(ctx, "qom-set", map[string]any{"path": device, "property": name, "value": index}, nil)
+	return g.monitor.executeWith(ctx, "qom-set", map[string]any{"path": device, "property": name, "value": index}, nil)
 }
 
 // peripherals is the QOM path prefix of devices that have an ID.

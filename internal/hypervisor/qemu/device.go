@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
@@ -14,8 +13,8 @@ import (
 // DEVICE_DELETED event may have been delivered to a previous daemon process.
 
 // deviceIDs returns the set of IDs of the guest's named devices.
-func (g *guest) deviceIDs(ctx context.Context) (map[string]bool, error) {
-	types, err := g.deviceTypes(ctx)
+func (mon *monitor) deviceIDs(ctx context.Context) (map[string]bool, error) {
+	types, err := mon.deviceTypes(ctx)
 	names := map[string]bool{}
 	for name := range types {
 		names[name] = true
@@ -24,12 +23,12 @@ func (g *guest) deviceIDs(ctx context.Context) (map[string]bool, error) {
 }
 
 // deviceTypes returns the QOM types of the guest's named devices, keyed by ID.
-func (g *guest) deviceTypes(ctx context.Context) (map[string]string, error) {
+func (mon *monitor) deviceTypes(ctx context.Context) (map[string]string, error) {
 	var list []struct {
 		Name string `json:"name"`
 		Type string `json:"type"`
 	}
-	if err := g.executeWith(ctx, "qom-list", map[string]string{"path": "/machine/peripheral"}, &list); err != nil {
+	if err := mon.executeWith(ctx, "qom-list", map[string]string{"path": "/machine/peripheral"}, &list); err != nil {
 		return nil, err
 	}
 	types := map[string]string{}
@@ -40,14 +39,14 @@ func (g *guest) deviceTypes(ctx context.Context) (map[string]string, error) {
 }
 
 // checkMigratable returns an error if the guest has a device whose state QEMU cannot save.
-func (g *guest) checkMigratable(ctx context.Context) error {
-	types, err := g.deviceTypes(ctx)
+func (mon *monitor) checkMigratable(ctx context.Context) error {
+	types, err := mon.deviceTypes(ctx)
 	if err != nil {
 		return err
 	}
 	for _, kind := range types {
 		if kind == "child<nvme>" {
-			return fmt.Errorf("guest %s: cannot save NVMe controller state: %w", g.id, hypervisor.ErrUnsupported)
+			return fmt.Errorf("guest %s: cannot save NVMe controller state: %w", mon.id, hypervisor.ErrUnsupported)
 		}
 	}
 	return nil
@@ -57,18 +56,18 @@ func (g *guest) checkMigratable(ctx context.Context) error {
 // version, whose devices have no IDs. Every guest has a boot disk, so a guest with no named disk
 // must be such a guest.
 func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
-	names, err := g.deviceIDs(ctx)
+	names, err := g.monitor.deviceIDs(ctx)
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
-	media, err := g.media(ctx, names)
+	media, err := g.monitor.media(ctx, names)
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
 	for node := range media {
 		names[node] = true
 	}
-	nodes, err := g.nodes(ctx)
+	nodes, err := g.monitor.nodes(ctx)
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
@@ -98,11 +97,11 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	if err := capabilities.CheckDisk(d); err != nil {
 		return err
 	}
-	names, err := g.deviceIDs(ctx)
+	names, err := g.monitor.deviceIDs(ctx)
 	if err != nil {
 		return err
 	}
-	media, err := g.media(ctx, names)
+	media, err := g.monitor.media(ctx, names)
 	if err != nil {
 		return err
 	}
@@ -112,16 +111,16 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	if err := g.dropDisk(ctx, d.Slot); err != nil { // clean up after a previous disk
 		return err
 	}
-	err = g.executeWith(ctx, "blockdev-add", throttleNode(d, servedNode(lowerNode(d.Slot), d)), nil)
+	err = g.monitor.executeWith(ctx, "blockdev-add", throttleNode(d, servedNode(lowerNode(d.Slot), d)), nil)
 	if err == nil && d.Iothread {
-		err = g.executeWith(ctx, "object-add", map[string]string{"qom-type": "iothread", "id": iothreadID(d.Slot)}, nil)
+		err = g.monitor.executeWith(ctx, "object-add", map[string]string{"qom-type": "iothread", "id": iothreadID(d.Slot)}, nil)
 	}
 	switch {
 	case err != nil:
 	case inDrive(d):
 		err = g.insert(ctx, names, d)
 	default:
-		err = g.executeWith(ctx, "device_add", diskDevice(d, d.Slot, chipsetOf(names)).args(), nil)
+		err = g.monitor.executeWith(ctx, "device_add", diskDevice(d, d.Slot, chipsetOf(names)).args(), nil)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("attach disk: %w", err), g.dropDisk(ctx, d.Slot))
@@ -132,31 +131,31 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 // dropDisk deletes the block nodes of a detached disk. QEMU releases them some time after the
 // device is removed, so the deletion is retried.
 func (g *guest) dropDisk(ctx context.Context, slot int) error {
-	nodes, err := g.nodes(ctx)
+	nodes, err := g.monitor.nodes(ctx)
 	if err != nil {
 		return err
 	}
 	if _, is := nodes[diskNode(slot)]; is {
-		err := g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": diskNode(slot)}, nil)
-		for refused := (*qmp.Error)(nil); errors.As(err, &refused) && g.awaitChange(ctx) == nil; {
-			err = g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": diskNode(slot)}, nil)
+		err := g.monitor.executeWith(ctx, "blockdev-del", map[string]string{"node-name": diskNode(slot)}, nil)
+		for refused := (*qmp.Error)(nil); errors.As(err, &refused) && g.monitor.awaitChange(ctx) == nil; {
+			err = g.monitor.executeWith(ctx, "blockdev-del", map[string]string{"node-name": diskNode(slot)}, nil)
 		}
 		if err != nil {
 			return fmt.Errorf("disconnect disk %d: %w", slot, err)
 		}
 	}
 	g.deleteConnections(ctx, slot, nodes)
-	_ = g.executeWith(ctx, "object-del", map[string]string{"id": iothreadID(slot)}, nil) // the disk may have no iothread
+	_ = g.monitor.executeWith(ctx, "object-del", map[string]string{"id": iothreadID(slot)}, nil) // the disk may have no iothread
 	return nil
 }
 
 // RemoveDisk implements hypervisor.Plugger.
 func (g *guest) RemoveDisk(ctx context.Context, slot int) error {
-	names, err := g.deviceIDs(ctx)
+	names, err := g.monitor.deviceIDs(ctx)
 	if err != nil {
 		return err
 	}
-	media, err := g.media(ctx, names)
+	media, err := g.monitor.media(ctx, names)
 	if err != nil {
 		return err
 	}
@@ -176,7 +175,7 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 	if err := capabilities.CheckNetwork(n); err != nil {
 		return err
 	}
-	names, err := g.deviceIDs(ctx)
+	names, err := g.monitor.deviceIDs(ctx)
 	if err != nil {
 		return err
 	}
@@ -192,15 +191,15 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 		args["restrict"] = true
 	}
 	if n.Kind == hypervisor.Tap {
-		if err := g.passFD(ctx, n.Device, networkID(n.Slot)); err != nil {
+		if err := g.monitor.passFD(ctx, n.Device, networkID(n.Slot)); err != nil {
 			return fmt.Errorf("add network backend: %w", err)
 		}
 		args = map[string]any{"type": "tap", "id": networkID(n.Slot), "fd": networkID(n.Slot)}
 	}
-	if err := g.executeWith(ctx, "netdev_add", args, nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "netdev_add", args, nil); err != nil {
 		return fmt.Errorf("add network backend: %w", err)
 	}
-	if err := g.executeWith(ctx, "device_add", networkDevice(n, chipsetOf(names)).args(), nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "device_add", networkDevice(n, chipsetOf(names)).args(), nil); err != nil {
 		g.dropNetwork(context.WithoutCancel(ctx), n.Slot)
 		return fmt.Errorf("attach NIC: %w", err)
 	}
@@ -222,7 +221,7 @@ func (g *guest) addTaps(ctx context.Context, networks []hypervisor.Network) erro
 
 // dropNetwork deletes the netdev backend of a detached NIC, if there is one.
 func (g *guest) dropNetwork(ctx context.Context, slot int) {
-	_ = g.executeWith(ctx, "netdev_del", map[string]string{"id": networkID(slot)}, nil)
+	_ = g.monitor.executeWith(ctx, "netdev_del", map[string]string{"id": networkID(slot)}, nil)
 }
 
 // RemoveNetwork implements hypervisor.Plugger.
@@ -237,28 +236,23 @@ func (g *guest) RemoveNetwork(ctx context.Context, slot int) error {
 // unplug asks the guest to release a device and waits until it has. It is safe to retry: QEMU
 // either rejects the duplicate request or asks the guest again.
 func (g *guest) unplug(ctx context.Context, id string) error {
-	names, err := g.deviceIDs(ctx)
+	names, err := g.monitor.deviceIDs(ctx)
 	if err != nil || !names[id] {
 		return err
 	}
 	var refused *qmp.Error
-	if err := g.executeWith(ctx, "device_del", map[string]string{"id": id}, nil); err != nil && !errors.As(err, &refused) {
+	if err := g.monitor.executeWith(ctx, "device_del", map[string]string{"id": id}, nil); err != nil && !errors.As(err, &refused) {
 		return err
 	}
 	for err != nil || names[id] {
-		if err := g.awaitChange(ctx); ctx.Err() != nil {
+		if err := g.monitor.awaitChange(ctx); ctx.Err() != nil {
 			return fmt.Errorf("guest %s: %s: %w", g.id, id, hypervisor.ErrHeld)
 		} else if err != nil {
 			return fmt.Errorf("guest %s: wait for unplug of %s: %w", g.id, id, err)
 		}
-		if names, err = g.deviceIDs(ctx); err != nil && ctx.Err() == nil {
+		if names, err = g.monitor.deviceIDs(ctx); err != nil && ctx.Err() == nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// isChangeEvent reports whether e is an event that migration or hotplug code waits for.
-func isChangeEvent(e qmp.Event) bool {
-	return slices.Contains([]string{"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED", "MEMORY_DEVICE_SIZE_CHANGE"}, e.Name)
 }

@@ -123,7 +123,7 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 		return nil
 	}
 	i := d.Slot
-	sizes, err := g.nodes(ctx)
+	sizes, err := g.monitor.nodes(ctx)
 	if err != nil {
 		return err
 	}
@@ -131,16 +131,16 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 		return nil
 	}
 	fresh := freshNode(i, sizes)
-	if err := g.executeWith(ctx, "blockdev-add", servedNode(fresh, d), nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "blockdev-add", servedNode(fresh, d), nil); err != nil {
 		return fmt.Errorf("connect to resized volume: %w", err)
 	}
 	if d.Iothread {
-		err = g.withoutIothreads(ctx, func() error { return g.reopenOn(ctx, d, fresh) })
+		err = g.run.withoutIothreads(ctx, func() error { return g.reopenOn(ctx, d, fresh) })
 	} else {
 		err = g.reopenOn(ctx, d, fresh)
 	}
 	if err == nil {
-		err = g.executeWith(ctx, "block_resize", map[string]any{"node-name": diskNode(i), "size": bytes}, nil)
+		err = g.monitor.executeWith(ctx, "block_resize", map[string]any{"node-name": diskNode(i), "size": bytes}, nil)
 	}
 	if err != nil {
 		return fmt.Errorf("resize guest disk: %w", err)
@@ -153,9 +153,9 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 
 // reopenOn moves a disk's throttle node onto another NBD node.
 func (g *guest) reopenOn(ctx context.Context, d hypervisor.Disk, lower string) error {
-	err := g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{throttleNode(d, lower)}}, nil)
+	err := g.monitor.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{throttleNode(d, lower)}}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
-		_ = g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": lower}, nil)
+		_ = g.monitor.executeWith(ctx, "blockdev-del", map[string]string{"node-name": lower}, nil)
 		return fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrOldGuest)
 	}
 	return err
@@ -165,7 +165,7 @@ func (g *guest) reopenOn(ctx context.Context, d hypervisor.Disk, lower string) e
 func (g *guest) deleteConnections(ctx context.Context, i int, nodes map[string]int64) {
 	for name := range nodes {
 		if strings.HasPrefix(name, diskNode(i)+"-nbd-") {
-			_ = g.executeWith(ctx, "blockdev-del", map[string]string{"node-name": name}, nil)
+			_ = g.monitor.executeWith(ctx, "blockdev-del", map[string]string{"node-name": name}, nil)
 		}
 	}
 }
@@ -181,14 +181,14 @@ func freshNode(i int, taken map[string]int64) string {
 }
 
 // nodes returns the sizes of all block nodes in bytes, keyed by name.
-func (g *guest) nodes(ctx context.Context) (map[string]int64, error) {
+func (mon *monitor) nodes(ctx context.Context) (map[string]int64, error) {
 	var list []struct {
 		Name  string `json:"node-name"`
 		Image struct {
 			Bytes int64 `json:"virtual-size"`
 		} `json:"image"`
 	}
-	if err := g.executeWith(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &list); err != nil {
+	if err := mon.executeWith(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &list); err != nil {
 		return nil, err
 	}
 	sizes := map[string]int64{}

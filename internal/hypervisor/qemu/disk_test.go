@@ -26,7 +26,7 @@ func growDisk(t *testing.T, iothread bool) {
 	w.spec.Disks[0].Iothread = iothread
 	g := w.start()
 	var thread string
-	err := g.executeWith(t.Context(), "qom-get", map[string]string{"path": "/machine/peripheral/disk0", "property": "iothread"}, &thread)
+	err := g.monitor.executeWith(t.Context(), "qom-get", map[string]string{"path": "/machine/peripheral/disk0", "property": "iothread"}, &thread)
 	if err != nil || (thread != "") != iothread {
 		t.Fatalf("unexpected iothread %q, error %v", thread, err)
 	}
@@ -39,7 +39,7 @@ func growDisk(t *testing.T, iothread bool) {
 		if err := g.GrowDisk(t.Context(), w.spec.Disks[0], bytes); err != nil {
 			t.Fatal(err)
 		}
-		sizes, err := g.nodes(t.Context())
+		sizes, err := g.monitor.nodes(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -46,7 +46,7 @@ func driveArgs(s hypervisor.Spec) (args []string) {
 }
 
 // media maps the node name of each inserted medium to its drive.
-func (g *guest) media(ctx context.Context, names map[string]bool) (map[string]string, error) {
+func (mon *monitor) media(ctx context.Context, names map[string]bool) (map[string]string, error) {
 	if !names[cdID] && !names[floppyID] {
 		return nil, nil
 	}
@@ -56,7 +56,7 @@ func (g *guest) media(ctx context.Context, names map[string]bool) (map[string]st
 			Node string `json:"node-name"`
 		} `json:"inserted"`
 	}
-	if err := g.executeWith(ctx, "query-block", nil, &drives); err != nil {
+	if err := mon.executeWith(ctx, "query-block", nil, &drives); err != nil {
 		return nil, fmt.Errorf("query guest drives: %w", err)
 	}
 	media := map[string]string{}
@@ -75,13 +75,13 @@ func (g *guest) insert(ctx context.Context, names map[string]bool, d hypervisor.
 		return fmt.Errorf("guest %s has no %s drive until it is restarted: %w", g.id, id, hypervisor.ErrUnsupported)
 	}
 	drive := map[string]string{"id": id}
-	if err := g.executeWith(ctx, "blockdev-open-tray", drive, nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "blockdev-open-tray", drive, nil); err != nil {
 		return err
 	}
-	if err := g.executeWith(ctx, "blockdev-insert-medium", map[string]string{"id": id, "node-name": diskNode(d.Slot)}, nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "blockdev-insert-medium", map[string]string{"id": id, "node-name": diskNode(d.Slot)}, nil); err != nil {
 		return err
 	}
-	return g.executeWith(ctx, "blockdev-close-tray", drive, nil)
+	return g.monitor.executeWith(ctx, "blockdev-close-tray", drive, nil)
 }
 
 // eject removes the medium once the guest has opened the tray. It returns hypervisor.ErrHeld if the
@@ -89,17 +89,17 @@ func (g *guest) insert(ctx context.Context, names map[string]bool, d hypervisor.
 func (g *guest) eject(ctx context.Context, id string) error {
 	drive := map[string]string{"id": id}
 	for {
-		err := g.executeWith(ctx, "blockdev-open-tray", drive, nil)
+		err := g.monitor.executeWith(ctx, "blockdev-open-tray", drive, nil)
 		if err == nil {
-			err = g.executeWith(ctx, "blockdev-remove-medium", drive, nil)
+			err = g.monitor.executeWith(ctx, "blockdev-remove-medium", drive, nil)
 		}
 		if err == nil {
-			return g.executeWith(ctx, "blockdev-close-tray", drive, nil)
+			return g.monitor.executeWith(ctx, "blockdev-close-tray", drive, nil)
 		}
 		if refused := (*qmp.Error)(nil); !errors.As(err, &refused) {
 			return err
 		}
-		if g.awaitChange(ctx) != nil {
+		if g.monitor.awaitChange(ctx) != nil {
 			return fmt.Errorf("guest %s is using the CD: %w", g.id, hypervisor.ErrHeld)
 		}
 	}

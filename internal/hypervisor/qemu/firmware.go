@@ -89,12 +89,12 @@ func blankVarStore(args []string, store hypervisor.Disk) []string {
 // connectVarStore reconnects an incoming guest's UEFI variables to their volume, undoing
 // blankVarStore.
 func (g *guest) connectVarStore(ctx context.Context, store hypervisor.Disk) error {
-	sizes, err := g.nodes(ctx)
+	sizes, err := g.monitor.nodes(ctx)
 	if err != nil {
 		return err
 	}
 	node := map[string]any{"driver": "raw", "node-name": "vars", "size": sizes["vars"], "file": nodeOf(store)}
-	return g.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{node}}, nil)
+	return g.monitor.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{node}}, nil)
 }
 
 // initVarStore writes the UEFI variable template to the guest's firmware volume if the volume is

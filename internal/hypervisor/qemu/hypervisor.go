@@ -13,8 +13,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
@@ -93,7 +91,7 @@ func (h *Hypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hyperviso
 
 // Receive implements hypervisor.Receiver.
 func (h *Hypervisor) Receive(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
-	return h.start(ctx, spec, (*guest).receive, incoming...)
+	return h.start(ctx, spec, func(g *guest, ctx context.Context) error { return g.migrator.receive(ctx) }, incoming...)
 }
 
 // start launches QEMU and calls begin to boot or receive the guest.
@@ -228,9 +226,6 @@ func (h *Hypervisor) List(ctx context.Context) ([]string, error) {
 	return ids, nil
 }
 
-// dialInterval is the retry interval for connecting to a socket that QEMU has yet to create.
-const dialInterval = 10 * time.Millisecond
-
 // attach connects to a guest that is running or starting.
 func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, error) {
 	dir := h.opts.Dir(id)
@@ -245,10 +240,8 @@ func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, er
 			return nil, err
 		}
 	}
-	g := &guest{
-		runState: semaphore.NewWeighted(exclusiveWeight), id: id, pid: pid, dir: dir, spoolDir: h.opts.SpoolDir, runner: h.opts.Runner, done: done, qmp: client, console: newConsole(dir, pid, h.opts.Log),
-		agent: make(chan struct{}, 1), screen: make(chan struct{}, 1), dialling: make(chan struct{}, 1), changed: changed, noOutbound: h.opts.NoOutbound,
-	}
+	mon := &monitor{id: id, dir: dir, pid: pid, done: done, qmp: client, dialling: make(chan struct{}, 1), changed: changed}
+	g := newGuest(mon, h.opts)
 	h.wg.Go(func() { g.console.run(h.ctx, done) })
 	h.wg.Go(func() {
 		select {
@@ -258,24 +251,4 @@ func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, er
 		g.release()
 	})
 	return g, nil
-}
-
-// dialMonitor connects to the QMP socket, retrying until QEMU is listening.
-func dialMonitor(ctx context.Context, dir string, pid int, done <-chan struct{}, onEvent func(qmp.Event)) (*qmp.Client, error) {
-	for {
-		conn, err := dial(ctx, monitorSocket(dir), pid)
-		if err == nil {
-			var client *qmp.Client
-			if client, err = qmp.New(ctx, conn, onEvent); err == nil {
-				return client, nil
-			}
-		}
-		select {
-		case <-done:
-			return nil, errors.New("guest process exited")
-		case <-ctx.Done():
-			return nil, fmt.Errorf("wait for QEMU monitor: %w", err)
-		case <-time.After(dialInterval):
-		}
-	}
 }

@@ -15,32 +15,32 @@ import (
 
 func iothreadID(slot int) string { return diskNode(slot) + "-thread" }
 
-// exclusiveWeight is the semaphore weight that acquires guest.runState exclusively.
+// exclusiveWeight is the semaphore weight that acquires runControl.runState exclusively.
 const exclusiveWeight = math.MaxInt32
 
-// withRunState calls f while holding the given weight of guest.runState.
-func (g *guest) withRunState(ctx context.Context, weight int64, f func() error) error {
-	if err := g.runState.Acquire(ctx, weight); err != nil {
-		return fmt.Errorf("guest %s: wait for the QEMU monitor: %w", g.id, err)
+// withRunState calls f while holding the given weight of runControl.runState.
+func (r *runControl) withRunState(ctx context.Context, weight int64, f func() error) error {
+	if err := r.runState.Acquire(ctx, weight); err != nil {
+		return fmt.Errorf("guest %s: wait for the QEMU monitor: %w", r.monitor.id, err)
 	}
-	defer g.runState.Release(weight)
+	defer r.runState.Release(weight)
 	return f()
 }
 
 // withoutIothreads pauses the guest while change runs. Other callers can neither observe the pause
 // nor resume the guest. On error the guest may be left paused.
-func (g *guest) withoutIothreads(ctx context.Context, change func() error) error {
-	return g.withRunState(ctx, exclusiveWeight, func() error {
-		status, err := g.status(ctx)
+func (r *runControl) withoutIothreads(ctx context.Context, change func() error) error {
+	return r.withRunState(ctx, exclusiveWeight, func() error {
+		status, err := r.status(ctx)
 		if err != nil {
 			return err
 		}
 		if status.State != hypervisor.Running {
 			return change()
 		}
-		if err := g.execute(ctx, "stop", nil); err != nil {
+		if err := r.monitor.execute(ctx, "stop", nil); err != nil {
 			return err
 		}
-		return errors.Join(change(), g.execute(ctx, "cont", nil))
+		return errors.Join(change(), r.monitor.execute(ctx, "cont", nil))
 	})
 }

@@ -40,7 +40,7 @@ func (g *guest) SetLimits(ctx context.Context, s hypervisor.Limits) error {
 	if err != nil {
 		err = fmt.Errorf("guest %s: set CPU limits: %w", g.id, err)
 	}
-	derr := g.executeWith(ctx, "qom-set", map[string]any{
+	derr := g.monitor.executeWith(ctx, "qom-set", map[string]any{
 		"path": "/objects/" + throttleID, "property": "limits", "value": throttleLimits(s),
 	}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(derr, &refused) {

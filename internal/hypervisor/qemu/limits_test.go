@@ -22,7 +22,7 @@ func TestLimits(t *testing.T) {
 			IOPS uint64 `json:"iops-total"`
 			BPS  uint64 `json:"bps-total"`
 		}
-		if err := g.executeWith(t.Context(), "qom-get", map[string]string{"path": "/objects/" + throttleID, "property": "limits"}, &l); err != nil {
+		if err := g.monitor.executeWith(t.Context(), "qom-get", map[string]string{"path": "/objects/" + throttleID, "property": "limits"}, &l); err != nil {
 			t.Fatal(err)
 		}
 		return l.IOPS, l.BPS

@@ -8,8 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
-	"slices"
-	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -39,158 +38,110 @@ const (
 	deviceStateBytes = 128 << 20
 )
 
-// Pause implements hypervisor.Guest.
-func (g *guest) Pause(ctx context.Context) error {
-	g.mu.Lock()
-	g.pausedAt = time.Now()
-	g.mu.Unlock()
-	return g.withRunState(ctx, 1, func() error { return g.execute(ctx, "stop", nil) })
+// saver saves and loads a guest's memory and implements hypervisor.Saver. It owns the spool file
+// from PrepareSave until Save or DropSave.
+type saver struct {
+	monitor  *monitor
+	run      *runControl
+	migrator *migrator
+	spoolDir string
+
+	mu sync.Mutex
+	// spool is the file that memory will be saved to. It is nil until PrepareSave.
+	spool *os.File
 }
 
-// Platform implements hypervisor.Guest.
-func (g *guest) Platform(ctx context.Context) (hypervisor.Platform, error) {
-	var kind string
-	var about struct {
-		QEMU struct{ Major, Minor, Micro int } `json:"qemu"`
+// close closes the spool file, if there is one.
+func (s *saver) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.spool != nil {
+		_ = s.spool.Close()
+		s.spool = nil
 	}
-	err := g.executeWith(ctx, "qom-get", map[string]string{"path": "/machine", "property": "type"}, &kind)
-	if err == nil {
-		err = g.execute(ctx, "query-version", &about)
-	}
-	v := about.QEMU
-	return hypervisor.Platform{
-		Machine: strings.TrimSuffix(kind, "-machine"), Version: fmt.Sprintf("%d.%d.%d", v.Major, v.Minor, v.Micro),
-	}, err
-}
-
-type capability struct {
-	Name  string `json:"capability"`
-	State bool   `json:"state"`
-}
-
-func (g *guest) setCapabilities(ctx context.Context, c ...capability) error {
-	return g.executeWith(ctx, "migrate-set-capabilities", map[string]any{"capabilities": c}, nil)
-}
-
-func (g *guest) capabilities(ctx context.Context) (set []capability, err error) {
-	err = g.execute(ctx, "query-migrate-capabilities", &set)
-	return set, err
-}
-
-// savesLive reports whether the current migration, if any, is a live save.
-func (g *guest) savesLive(ctx context.Context) (bool, error) {
-	set, err := g.capabilities(ctx)
-	return slices.Contains(set, capability{liveSnapshotCap, true}), err
 }
 
 // PrepareSave implements hypervisor.Saver. If the host kernel or the guest's memory does not
 // support a live save (userfaultfd), QEMU rejects the capability and its reason is returned in the
 // SaveMode.
-func (g *guest) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
-	if err := cmp.Or(g.resetMigration(ctx), g.checkMigratable(ctx)); err != nil {
+func (s *saver) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
+	if err := cmp.Or(s.migrator.resetMigration(ctx), s.monitor.checkMigratable(ctx)); err != nil {
 		return hypervisor.SaveMode{}, err
 	}
-	if err := g.openSpool(ctx); err != nil {
+	if err := s.openSpool(ctx); err != nil {
 		return hypervisor.SaveMode{}, err
 	}
 	var refused *qmp.Error
-	switch err := g.setCapabilities(ctx, capability{liveSnapshotCap, true}); {
+	switch err := s.migrator.setCapabilities(ctx, capability{liveSnapshotCap, true}); {
 	case errors.As(err, &refused):
 		return hypervisor.SaveMode{Reason: refused.Desc}, nil
 	case err != nil:
 		return hypervisor.SaveMode{}, err
 	}
 	// Pass the descriptor now to keep the pause as short as possible.
-	g.mu.Lock()
-	spool := g.spool
-	g.mu.Unlock()
-	return hypervisor.SaveMode{Live: true}, g.passFD(ctx, spool, memoryStream)
+	s.mu.Lock()
+	spool := s.spool
+	s.mu.Unlock()
+	return hypervisor.SaveMode{Live: true}, s.monitor.passFD(ctx, spool, memoryStream)
 }
 
 // DropSave implements hypervisor.Saver. It closes the spool file and QEMU's descriptor for it.
-func (g *guest) DropSave(ctx context.Context) error {
-	g.mu.Lock()
-	spool := g.spool
-	g.spool = nil
-	g.mu.Unlock()
+func (s *saver) DropSave(ctx context.Context) error {
+	s.mu.Lock()
+	spool := s.spool
+	s.spool = nil
+	s.mu.Unlock()
 	if spool == nil {
 		return nil
 	}
 	err := spool.Close()
 	var refused *qmp.Error
-	if cerr := g.executeWith(ctx, "closefd", map[string]string{"fdname": memoryStream}, nil); !errors.As(cerr, &refused) { // QEMU rejects closefd if it has no such descriptor
+	if cerr := s.monitor.executeWith(ctx, "closefd", map[string]string{"fdname": memoryStream}, nil); !errors.As(cerr, &refused) { // QEMU rejects closefd if it has no such descriptor
 		err = errors.Join(err, cerr)
 	}
 	return err
 }
 
 // openSpool creates the file that memory is saved to.
-func (g *guest) openSpool(ctx context.Context) error {
+func (s *saver) openSpool(ctx context.Context) error {
 	var size struct {
 		Base    int64 `json:"base-memory"`
 		Plugged int64 `json:"plugged-memory"`
 	}
-	if err := g.execute(ctx, "query-memory-size-summary", &size); err != nil {
+	if err := s.monitor.execute(ctx, "query-memory-size-summary", &size); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(g.spoolDir, "memory-*")
+	f, err := os.CreateTemp(s.spoolDir, "memory-*")
 	if err != nil {
 		return fmt.Errorf("create spool file for guest memory: %w", err)
 	}
 	spoolBytes := size.Base + size.Plugged + size.Base/64 + deviceStateBytes
 	err = errors.Join(os.Remove(f.Name()), unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, spoolBytes))
 	if err != nil {
-		return errors.Join(fmt.Errorf("reserve %d bytes for guest memory in %s: %w", spoolBytes, g.spoolDir, err), f.Close())
+		return errors.Join(fmt.Errorf("reserve %d bytes for guest memory in %s: %w", spoolBytes, s.spoolDir, err), f.Close())
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.spool != nil {
-		_ = g.spool.Close()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.spool != nil {
+		_ = s.spool.Close()
 	}
-	g.spool = f
+	s.spool = f
 	return nil
 }
 
-// resetMigration waits for any migration started by a previous daemon process to finish, and resets
-// the settings left by other kinds of migration.
-func (g *guest) resetMigration(ctx context.Context) error {
-	if err := g.wait(ctx, func(ctx context.Context) (bool, error) {
-		m, err := g.migration(ctx)
-		return m.finished(), err
-	}); err != nil {
-		return err
-	}
-	set, err := g.capabilities(ctx)
-	if err != nil {
-		return err
-	}
-	var off []capability
-	for _, c := range set {
-		if c.State {
-			off = append(off, capability{c.Name, false})
-		}
-	}
-	if len(off) > 0 {
-		if err := g.setCapabilities(ctx, off...); err != nil {
-			return err
-		}
-	}
-	// Remove the bandwidth limit.
-	return g.executeWith(ctx, "migrate-set-parameters", map[string]uint64{"max-bandwidth": 1 << 40}, nil)
-}
-
 // Save implements hypervisor.Saver.
-func (g *guest) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, error) {
-	g.mu.Lock()
-	saved, spool := hypervisor.Saved{Stopped: g.pausedAt}, g.spool
-	g.spool = nil
-	g.mu.Unlock()
+func (s *saver) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, error) {
+	saved := hypervisor.Saved{Stopped: s.run.lastPause()}
+	s.mu.Lock()
+	spool := s.spool
+	s.spool = nil
+	s.mu.Unlock()
 	if spool == nil {
-		return saved, fmt.Errorf("guest %s: cannot save memory: the save was not prepared", g.id)
+		return saved, fmt.Errorf("guest %s: cannot save memory: the save was not prepared", s.monitor.id)
 	}
-	memory := &spoolReader{ctx: ctx, guest: g, file: spool}
-	if err := g.save(ctx, memory, keepRunning); err != nil {
-		return saved, errors.Join(fmt.Errorf("save memory of guest %s: %w", g.id, err), memory.Close())
+	memory := &spoolReader{ctx: ctx, migrator: s.migrator, done: s.monitor.done, file: spool}
+	if err := s.save(ctx, memory, keepRunning); err != nil {
+		return saved, errors.Join(fmt.Errorf("save memory of guest %s: %w", s.monitor.id, err), memory.Close())
 	}
 	saved.Memory = memory
 	if keepRunning {
@@ -199,35 +150,35 @@ func (g *guest) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, e
 	return saved, nil
 }
 
-func (g *guest) save(ctx context.Context, memory *spoolReader, keepRunning bool) error {
+func (s *saver) save(ctx context.Context, memory *spoolReader, keepRunning bool) error {
 	if !keepRunning {
-		if err := errors.Join(g.setCapabilities(ctx, capability{liveSnapshotCap, false}), g.passFD(ctx, memory.file, memoryStream)); err != nil {
+		if err := errors.Join(s.migrator.setCapabilities(ctx, capability{liveSnapshotCap, false}), s.monitor.passFD(ctx, memory.file, memoryStream)); err != nil {
 			return err
 		}
 	}
-	if err := g.executeWith(ctx, "migrate", map[string]string{"uri": "fd:" + memoryStream}, nil); err != nil {
+	if err := s.monitor.executeWith(ctx, "migrate", map[string]string{"uri": "fd:" + memoryStream}, nil); err != nil {
 		return err
 	}
 	if keepRunning {
-		return g.wait(ctx, g.isRunning)
+		return s.monitor.wait(ctx, s.isRunning)
 	}
 	memory.complete = true
-	err := g.wait(ctx, g.migrationDone)
+	err := s.monitor.wait(ctx, s.migrator.migrationDone)
 	if err != nil {
-		err = errors.Join(err, g.cancelSave(context.WithoutCancel(ctx)))
+		err = errors.Join(err, s.cancelSave(context.WithoutCancel(ctx)))
 	}
 	return err
 }
 
 // cancelSave cancels the save of a paused guest.
-func (g *guest) cancelSave(ctx context.Context) error {
+func (s *saver) cancelSave(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
 	defer cancel()
-	return g.wait(ctx, func(ctx context.Context) (bool, error) {
-		if m, err := g.migration(ctx); err != nil || m.finished() {
+	return s.monitor.wait(ctx, func(ctx context.Context) (bool, error) {
+		if m, err := s.monitor.migration(ctx); err != nil || m.finished() {
 			return true, err
 		}
-		return false, g.execute(ctx, "migrate_cancel", nil)
+		return false, s.monitor.execute(ctx, "migrate_cancel", nil)
 	})
 }
 
@@ -237,7 +188,8 @@ const cancelTimeout = 10 * time.Second
 // spoolReader reads saved memory from the spool file, which QEMU may still be writing.
 type spoolReader struct {
 	ctx      context.Context
-	guest    *guest
+	migrator *migrator
+	done     <-chan struct{} // closed when the guest exits
 	file     *os.File
 	off      int64
 	complete bool
@@ -255,7 +207,7 @@ func (s *spoolReader) Read(p []byte) (int, error) {
 		if !errors.Is(err, io.EOF) || whole {
 			return 0, err
 		}
-		if s.complete, err = s.guest.migrationDone(s.ctx); err != nil {
+		if s.complete, err = s.migrator.migrationDone(s.ctx); err != nil {
 			return 0, err
 		}
 		if s.complete {
@@ -263,7 +215,7 @@ func (s *spoolReader) Read(p []byte) (int, error) {
 		}
 		select {
 		case <-time.After(savePollInterval):
-		case <-s.guest.done:
+		case <-s.done:
 			return 0, errors.New("guest exited before its memory was saved")
 		case <-s.ctx.Done():
 			return 0, s.ctx.Err()
@@ -275,51 +227,21 @@ func (s *spoolReader) Read(p []byte) (int, error) {
 func (s *spoolReader) Close() error { return s.file.Close() }
 
 // isRunning reports whether the guest's vCPUs are running.
-func (g *guest) isRunning(ctx context.Context) (bool, error) {
-	st, err := g.Status(ctx)
+func (s *saver) isRunning(ctx context.Context) (bool, error) {
+	st, err := s.run.Status(ctx)
 	if err != nil || st.State == hypervisor.Running {
 		return err == nil, err
 	}
 	// The guest will not resume if the migration failed.
-	m, err := g.migration(ctx)
+	m, err := s.monitor.migration(ctx)
 	if err == nil && m.finished() && m.Status != "completed" {
 		return false, m.failure()
 	}
 	return false, err
 }
 
-// migrationDone reports whether all memory has been saved or loaded.
-func (g *guest) migrationDone(ctx context.Context) (bool, error) {
-	m, err := g.migration(ctx)
-	switch {
-	case err != nil || m.Status == "completed":
-		return err == nil, err
-	case m.finished() && m.Status != "":
-		return false, m.failure()
-	}
-	return false, nil
-}
-
-// wait polls cond until it returns true or an error.
-func (g *guest) wait(ctx context.Context, cond func(context.Context) (bool, error)) error {
-	tick := time.NewTicker(savePollInterval)
-	defer tick.Stop()
-	for {
-		if ok, err := cond(ctx); ok || err != nil {
-			return err
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-g.done:
-			return errors.New("guest process exited")
-		}
-	}
-}
-
 // openStream creates a socket pair, passes one end to QEMU and returns the other.
-func (g *guest) openStream(ctx context.Context) (*net.UnixConn, error) {
+func (s *saver) openStream(ctx context.Context) (*net.UnixConn, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("create memory stream: %w", err)
@@ -331,7 +253,7 @@ func (g *guest) openStream(ctx context.Context) (*net.UnixConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create memory stream: %w", err)
 	}
-	if err := g.passFD(ctx, theirs, memoryStream); err != nil {
+	if err := s.monitor.passFD(ctx, theirs, memoryStream); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return conn.(*net.UnixConn), nil
@@ -346,21 +268,21 @@ func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory i
 	if err != nil {
 		return nil, err
 	}
-	if err := g.load(ctx, memory); err != nil {
+	if err := g.saver.load(ctx, memory); err != nil {
 		return nil, h.abortStart(ctx, spec, fmt.Errorf("load guest memory: %w", err))
 	}
 	return g, nil
 }
 
 // load streams the saved memory to QEMU.
-func (g *guest) load(ctx context.Context, memory io.Reader) error {
-	ours, err := g.openStream(ctx)
+func (s *saver) load(ctx context.Context, memory io.Reader) error {
+	ours, err := s.openStream(ctx)
 	if err != nil {
 		return err
 	}
 	defer ours.Close()
 	defer context.AfterFunc(ctx, func() { _ = ours.SetDeadline(time.Now()) })()
-	if err := g.executeWith(ctx, "migrate-incoming", map[string]string{"uri": "fd:" + memoryStream}, nil); err != nil {
+	if err := s.monitor.executeWith(ctx, "migrate-incoming", map[string]string{"uri": "fd:" + memoryStream}, nil); err != nil {
 		return err
 	}
 	feed := &drainingWriter{w: ours}
@@ -368,7 +290,7 @@ func (g *guest) load(ctx context.Context, memory io.Reader) error {
 		return err
 	}
 	_ = ours.CloseWrite()
-	if err := g.wait(ctx, g.migrationDone); err != nil {
+	if err := s.monitor.wait(ctx, s.migrator.migrationDone); err != nil {
 		return errors.Join(err, feed.err)
 	}
 	return nil

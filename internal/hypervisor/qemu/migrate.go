@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -80,35 +81,42 @@ func (m *migration) failure() error {
 	return fmt.Errorf("QEMU aborted the migration (%s): %s", m.Status, m.Error)
 }
 
-// receive makes a new QEMU process listen for an incoming migration.
-func (g *guest) receive(ctx context.Context) error {
-	if err := g.enable(ctx, targetCaps); err != nil {
-		return err
-	}
-	return g.executeWith(ctx, "migrate-incoming", map[string]any{"uri": "unix:" + hypervisor.IncomingSocket(g.dir)}, nil)
+// migrator drives QEMU's migration state machine and implements hypervisor.Migrator. It caches
+// nothing, because a previous daemon process may have started the migration.
+type migrator struct {
+	monitor *monitor
+	run     *runControl
 }
 
-func (g *guest) enable(ctx context.Context, capabilities []string) error {
+// receive makes a new QEMU process listen for an incoming migration.
+func (mg *migrator) receive(ctx context.Context) error {
+	if err := mg.enable(ctx, targetCaps); err != nil {
+		return err
+	}
+	return mg.monitor.executeWith(ctx, "migrate-incoming", map[string]any{"uri": "unix:" + hypervisor.IncomingSocket(mg.monitor.dir)}, nil)
+}
+
+func (mg *migrator) enable(ctx context.Context, capabilities []string) error {
 	var list []capability
 	for _, c := range capabilities {
 		list = append(list, capability{c, true})
 	}
-	return g.setCapabilities(ctx, list...)
+	return mg.setCapabilities(ctx, list...)
 }
 
 // Send implements hypervisor.Migrator.
-func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
-	emulated, err := g.emulated(ctx)
-	if err = cmp.Or(err, g.checkMigratable(ctx)); err != nil {
+func (mg *migrator) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
+	emulated, err := mg.monitor.emulated(ctx)
+	if err = cmp.Or(err, mg.monitor.checkMigratable(ctx)); err != nil {
 		return errors.Join(err, conn.Close())
 	}
-	if err = g.beginSending(ctx, conn, emulated); err == nil {
+	if err = mg.beginSending(ctx, conn, emulated); err == nil {
 		allowed := minDowntime
 		var last hypervisor.Transfer
-		last, err = g.await(ctx, "pre-switchover", func(t hypervisor.Transfer) (err error) {
+		last, err = mg.await(ctx, "pre-switchover", func(t hypervisor.Transfer) (err error) {
 			progress(t)
 			if !emulated {
-				allowed, err = g.raiseDowntimeLimit(ctx, allowed, t.Passes)
+				allowed, err = mg.raiseDowntimeLimit(ctx, allowed, t.Passes)
 			}
 			return err
 		})
@@ -122,44 +130,44 @@ func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 	}
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopSendingTimeout)
 	defer cancel()
-	return errors.Join(err, g.StopSending(bounded))
+	return errors.Join(err, mg.StopSending(bounded))
 }
 
 // beginSending passes the connection to QEMU and starts the migration.
-func (g *guest) beginSending(ctx context.Context, conn net.Conn, emulated bool) error {
+func (mg *migrator) beginSending(ctx context.Context, conn net.Conn, emulated bool) error {
 	defer conn.Close()
 	held, ok := conn.(interface{ File() (*os.File, error) })
 	if !ok {
-		return fmt.Errorf("guest %s: cannot pass a %T to QEMU", g.id, conn)
+		return fmt.Errorf("guest %s: cannot pass a %T to QEMU", mg.monitor.id, conn)
 	}
 	f, err := held.File()
 	if err != nil {
-		return fmt.Errorf("guest %s: pass connection to QEMU: %w", g.id, err)
+		return fmt.Errorf("guest %s: pass connection to QEMU: %w", mg.monitor.id, err)
 	}
 	defer f.Close()
-	if err := g.resetMigration(ctx); err != nil {
+	if err := mg.resetMigration(ctx); err != nil {
 		return err
 	}
-	if err := g.enable(ctx, sourceCaps); err != nil {
+	if err := mg.enable(ctx, sourceCaps); err != nil {
 		return err
 	}
 	allowed := minDowntime
 	if emulated {
 		allowed = 0
 	}
-	if err := g.executeWith(ctx, "migrate-set-parameters", map[string]any{
+	if err := mg.monitor.executeWith(ctx, "migrate-set-parameters", map[string]any{
 		"max-bandwidth": int64(maxBandwidth), "downtime-limit": allowed.Milliseconds(),
 	}, nil); err != nil {
 		return err
 	}
-	if err := g.passFD(ctx, f, streamName); err != nil {
+	if err := mg.monitor.passFD(ctx, f, streamName); err != nil {
 		return err
 	}
 	start := func() error {
-		return g.executeWith(ctx, "migrate", map[string]any{"uri": "fd:" + streamName}, nil)
+		return mg.monitor.executeWith(ctx, "migrate", map[string]any{"uri": "fd:" + streamName}, nil)
 	}
 	if emulated {
-		return g.startPaused(ctx, start)
+		return mg.startPaused(ctx, start)
 	}
 	return start()
 }
@@ -171,83 +179,70 @@ func (g *guest) beginSending(ctx context.Context, conn net.Conn, emulated bool) 
 //
 // An emulated guest is therefore paused briefly when its migration starts, and its memory is sent
 // in a single pass, without a sync, before the final pause.
-func (g *guest) emulated(ctx context.Context) (bool, error) {
+func (mon *monitor) emulated(ctx context.Context) (bool, error) {
 	var answer struct {
 		Enabled bool `json:"enabled"`
 	}
-	err := g.execute(ctx, "query-kvm", &answer)
+	err := mon.execute(ctx, "query-kvm", &answer)
 	return !answer.Enabled, err
 }
 
 // startPaused starts a migration with the guest paused, and resumes the guest once QEMU has enabled
 // dirty page tracking.
-func (g *guest) startPaused(ctx context.Context, start func() error) error {
-	before, err := g.Status(ctx)
+func (mg *migrator) startPaused(ctx context.Context, start func() error) error {
+	before, err := mg.run.Status(ctx)
 	if err != nil {
 		return err
 	}
 	if before.State != hypervisor.Running {
 		return start()
 	}
-	if err := g.execute(ctx, "stop", nil); err != nil {
+	if err := mg.monitor.execute(ctx, "stop", nil); err != nil {
 		return err
 	}
 	err = start()
 	for started := false; err == nil && !started; {
 		var m *migration
-		if m, err = g.migration(ctx); err != nil {
+		if m, err = mg.monitor.migration(ctx); err != nil {
 			break
 		}
 		if started = m.Status != "setup" && m.Status != "none"; !started {
-			err = g.awaitChange(ctx)
+			err = mg.monitor.awaitChange(ctx)
 		}
 	}
 	// If the guest has already reached the switchover, it must stay paused.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopSendingTimeout)
 	defer cancel()
-	if now, serr := g.Status(bounded); serr != nil || now.State == hypervisor.Paused {
-		err = errors.Join(err, serr, g.resumeUnless(bounded, hypervisor.Switchover))
-	}
-	return err
-}
-
-// resumeUnless resumes the guest. It ignores a failure if the guest has entered state in the
-// meantime.
-func (g *guest) resumeUnless(ctx context.Context, state hypervisor.RunState) error {
-	err := g.Resume(ctx)
-	if err == nil {
-		return nil
-	}
-	if now, serr := g.Status(ctx); serr == nil && now.State == state {
-		return nil
+	if now, serr := mg.run.Status(bounded); serr != nil || now.State == hypervisor.Paused {
+		err = errors.Join(err, serr, mg.run.resumeUnless(bounded, hypervisor.Switchover))
 	}
 	return err
 }
 
 // Finish implements hypervisor.Migrator.
-func (g *guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
-	if err := g.executeWith(ctx, "migrate-continue", map[string]any{"state": "pre-switchover"}, nil); err != nil {
+func (mg *migrator) Finish(ctx context.Context) (hypervisor.Transfer, error) {
+	if err := mg.monitor.executeWith(ctx, "migrate-continue", map[string]any{"state": "pre-switchover"}, nil); err != nil {
 		return hypervisor.Transfer{}, err
 	}
 	// With the return path enabled, QEMU reports completion only after the target confirms that it
 	// has loaded everything.
-	if t, err := g.await(ctx, "completed", nil); err != nil {
+	if t, err := mg.await(ctx, "completed", nil); err != nil {
 		return t, err
 	}
-	return g.awaitFinalized(ctx)
+	return mg.awaitFinalized(ctx)
 }
 
 // awaitFinalized waits until QEMU has finalized a completed migration. The guest's run state
 // changes, and the timing statistics become final, only at that point (migration_iteration_finish
 // in migration/migration.c). QEMU sends no event for this.
-func (g *guest) awaitFinalized(ctx context.Context) (hypervisor.Transfer, error) {
+func (mg *migrator) awaitFinalized(ctx context.Context) (hypervisor.Transfer, error) {
 	for {
-		s, err := g.Status(ctx)
+		s, err := mg.run.Status(ctx)
 		if err != nil {
 			return hypervisor.Transfer{}, err
 		}
 		if s.State != hypervisor.Switchover {
-			m, err := g.migration(ctx)
+			m, err := mg.monitor.migration(ctx)
 			if err != nil {
 				return hypervisor.Transfer{}, err
 			}
@@ -255,41 +250,41 @@ func (g *guest) awaitFinalized(ctx context.Context) (hypervisor.Transfer, error)
 		}
 		select {
 		case <-ctx.Done():
-			return hypervisor.Transfer{}, fmt.Errorf("guest %s: wait for the end of the finish-migrate state: %w", g.id, ctx.Err())
+			return hypervisor.Transfer{}, fmt.Errorf("guest %s: wait for the end of the finish-migrate state: %w", mg.monitor.id, ctx.Err())
 		case <-time.After(time.Millisecond):
 		}
 	}
 }
 
 // StopSending implements hypervisor.Migrator.
-func (g *guest) StopSending(ctx context.Context) error {
+func (mg *migrator) StopSending(ctx context.Context) error {
 	// A live save for a checkpoint must not be canceled; see memory.go.
-	cancelled, err := g.savesLive(ctx)
+	cancelled, err := mg.savesLive(ctx)
 	if err != nil {
 		return err
 	}
 	for {
-		m, err := g.migration(ctx)
+		m, err := mg.monitor.migration(ctx)
 		if err != nil {
 			return err
 		}
 		if m.finished() {
-			return g.resumeAfterAbort(ctx, m)
+			return mg.resumeAfterAbort(ctx, m)
 		}
 		if !cancelled {
-			if err := g.execute(ctx, "migrate_cancel", nil); err != nil {
+			if err := mg.monitor.execute(ctx, "migrate_cancel", nil); err != nil {
 				return err
 			}
 			cancelled = true
 			continue
 		}
 		if m.Status == "cancelling" {
-			if err := g.wakeCancelled(ctx); err != nil {
+			if err := mg.wakeCancelled(ctx); err != nil {
 				return err
 			}
 		}
-		if err := g.awaitChange(ctx); err != nil {
-			return fmt.Errorf("guest %s: wait for migration to stop: %w", g.id, err)
+		if err := mg.monitor.awaitChange(ctx); err != nil {
+			return fmt.Errorf("guest %s: wait for migration to stop: %w", mg.monitor.id, err)
 		}
 	}
 }
@@ -297,8 +292,8 @@ func (g *guest) StopSending(ctx context.Context) error {
 // wakeCancelled works around a race in QEMU 7.2 (migration_maybe_pause in migration/migration.c).
 // If a cancellation arrives just before the pre-switchover state is set, the migration thread waits
 // for migrate-continue anyway, and the guest stays stopped for good.
-func (g *guest) wakeCancelled(ctx context.Context) error {
-	err := g.executeWith(ctx, "migrate-continue", map[string]any{"state": "cancelling"}, nil)
+func (mg *migrator) wakeCancelled(ctx context.Context) error {
+	err := mg.monitor.executeWith(ctx, "migrate-continue", map[string]any{"state": "cancelling"}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
 		return nil // The cancellation has completed meanwhile.
 	}
@@ -307,31 +302,31 @@ func (g *guest) wakeCancelled(ctx context.Context) error {
 
 // resumeAfterAbort resumes a guest whose migration failed or was canceled. QEMU does so only if the
 // guest was running when the switchover began.
-func (g *guest) resumeAfterAbort(ctx context.Context, m *migration) error {
+func (mg *migrator) resumeAfterAbort(ctx context.Context, m *migration) error {
 	if m.Status != "failed" && m.Status != "cancelled" {
 		return nil
 	}
 	// QEMU reports a failure before it has changed the guest's run state.
-	if _, err := g.awaitFinalized(ctx); err != nil {
+	if _, err := mg.awaitFinalized(ctx); err != nil {
 		return err
 	}
-	s, err := g.Status(ctx)
+	s, err := mg.run.Status(ctx)
 	if err != nil || s.State != hypervisor.Migrated && s.Reason != hypervisor.ByRequest {
 		return err
 	}
-	return g.Resume(ctx)
+	return mg.run.Resume(ctx)
 }
 
-func (g *guest) migration(ctx context.Context) (*migration, error) {
+func (mon *monitor) migration(ctx context.Context) (*migration, error) {
 	m := &migration{}
-	return m, g.execute(ctx, "query-migrate", m)
+	return m, mon.execute(ctx, "query-migrate", m)
 }
 
 // await polls until the migration reaches status. If each is not nil, await calls it after every
 // poll that finds the migration still in progress.
-func (g *guest) await(ctx context.Context, status string, each func(hypervisor.Transfer) error) (hypervisor.Transfer, error) {
+func (mg *migrator) await(ctx context.Context, status string, each func(hypervisor.Transfer) error) (hypervisor.Transfer, error) {
 	for {
-		m, err := g.migration(ctx)
+		m, err := mg.monitor.migration(ctx)
 		if err != nil {
 			return hypervisor.Transfer{}, err
 		}
@@ -340,53 +335,85 @@ func (g *guest) await(ctx context.Context, status string, each func(hypervisor.T
 		case m.Status == status:
 			return t, nil
 		case m.finished():
-			return t, fmt.Errorf("guest %s: migration ended with status %s: %s", g.id, m.Status, m.Error)
+			return t, fmt.Errorf("guest %s: migration ended with status %s: %s", mg.monitor.id, m.Status, m.Error)
 		}
 		if each != nil {
 			if err := each(t); err != nil {
 				return t, err
 			}
 		}
-		if err := g.awaitChange(ctx); err != nil {
-			return t, fmt.Errorf("guest %s: wait for migration: %w", g.id, err)
+		if err := mg.monitor.awaitChange(ctx); err != nil {
+			return t, fmt.Errorf("guest %s: wait for migration: %w", mg.monitor.id, err)
 		}
 	}
 }
 
 // raiseDowntimeLimit increases the allowed downtime when the migration has not converged after many
 // passes.
-func (g *guest) raiseDowntimeLimit(ctx context.Context, allowed time.Duration, passes int) (time.Duration, error) {
+func (mg *migrator) raiseDowntimeLimit(ctx context.Context, allowed time.Duration, passes int) (time.Duration, error) {
 	want := min(minDowntime<<min(passes/passesPerDoubling, 10), maxDowntime)
 	if want == allowed {
 		return allowed, nil
 	}
-	return want, g.executeWith(ctx, "migrate-set-parameters", map[string]any{"downtime-limit": want.Milliseconds()}, nil)
+	return want, mg.monitor.executeWith(ctx, "migrate-set-parameters", map[string]any{"downtime-limit": want.Milliseconds()}, nil)
 }
 
-// awaitChange waits for a change event from QEMU, for at most migrationPollInterval.
-func (g *guest) awaitChange(ctx context.Context) error {
-	timer := time.NewTimer(migrationPollInterval)
-	defer timer.Stop()
-	select {
-	case <-g.changed:
-	case <-timer.C:
-	case <-g.done:
-		return errors.New("guest process exited")
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	return nil
+type capability struct {
+	Name  string `json:"capability"`
+	State bool   `json:"state"`
 }
 
-// notifyOnChange returns a QMP event handler that signals the channel on each change event.
-func notifyOnChange(changed chan<- struct{}) func(qmp.Event) {
-	return func(e qmp.Event) {
-		if !isChangeEvent(e) {
-			return
-		}
-		select {
-		case changed <- struct{}{}:
-		default:
+func (mg *migrator) setCapabilities(ctx context.Context, c ...capability) error {
+	return mg.monitor.executeWith(ctx, "migrate-set-capabilities", map[string]any{"capabilities": c}, nil)
+}
+
+func (mon *monitor) capabilities(ctx context.Context) (set []capability, err error) {
+	err = mon.execute(ctx, "query-migrate-capabilities", &set)
+	return set, err
+}
+
+// savesLive reports whether the current migration, if any, is a live save.
+func (mg *migrator) savesLive(ctx context.Context) (bool, error) {
+	set, err := mg.monitor.capabilities(ctx)
+	return slices.Contains(set, capability{liveSnapshotCap, true}), err
+}
+
+// resetMigration waits for any migration started by a previous daemon process to finish, and resets
+// the settings left by other kinds of migration.
+func (mg *migrator) resetMigration(ctx context.Context) error {
+	if err := mg.monitor.wait(ctx, func(ctx context.Context) (bool, error) {
+		m, err := mg.monitor.migration(ctx)
+		return m.finished(), err
+	}); err != nil {
+		return err
+	}
+	set, err := mg.monitor.capabilities(ctx)
+	if err != nil {
+		return err
+	}
+	var off []capability
+	for _, c := range set {
+		if c.State {
+			off = append(off, capability{c.Name, false})
 		}
 	}
+	if len(off) > 0 {
+		if err := mg.setCapabilities(ctx, off...); err != nil {
+			return err
+		}
+	}
+	// Remove the bandwidth limit.
+	return mg.monitor.executeWith(ctx, "migrate-set-parameters", map[string]uint64{"max-bandwidth": 1 << 40}, nil)
+}
+
+// migrationDone reports whether all memory has been saved or loaded.
+func (mg *migrator) migrationDone(ctx context.Context) (bool, error) {
+	m, err := mg.monitor.migration(ctx)
+	switch {
+	case err != nil || m.Status == "completed":
+		return err == nil, err
+	case m.finished() && m.Status != "":
+		return false, m.failure()
+	}
+	return false, nil
 }

@@ -10,8 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
@@ -80,7 +78,7 @@ func TestStopSendingResumesGuestDespiteRaces(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				g := &guest{runState: semaphore.NewWeighted(exclusiveWeight), qmp: client, dialling: make(chan struct{}, 1)}
+				g := newGuest(&monitor{qmp: client, dialling: make(chan struct{}, 1)}, Options{})
 				err = g.StopSending(ctx)
 				_ = ours.Close()
 				serving.Wait()

@@ -17,7 +17,7 @@ const publishedNetwork = "net0"
 // and hostfwd_add prints nothing on success. Established connections survive the removal of their
 // port.
 func (g *guest) SetPorts(ctx context.Context, desired []hypervisor.Port) error {
-	output, err := g.executeHMP(ctx, "info usernet")
+	output, err := g.monitor.executeHMP(ctx, "info usernet")
 	if err != nil {
 		return fmt.Errorf("list forwarded ports: %w", err)
 	}
@@ -27,7 +27,7 @@ func (g *guest) SetPorts(ctx context.Context, desired []hypervisor.Port) error {
 		}
 	}
 	for _, p := range desired {
-		output, err := g.executeHMP(ctx, fmt.Sprintf("hostfwd_add %s %s:%s:%d-:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort))
+		output, err := g.monitor.executeHMP(ctx, fmt.Sprintf("hostfwd_add %s %s:%s:%d-:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort))
 		if err == nil && output != "" {
 			err = fmt.Errorf("guest %s: QEMU reported: %s", g.id, printable(strings.ReplaceAll(output, "\r\n", " "), maxLogLineBytes))
 		}
@@ -54,13 +54,6 @@ func parseForwards(output string) (ports []hypervisor.Port) {
 
 // unforward removes a port forward. It is not an error if the forward does not exist.
 func (g *guest) unforward(ctx context.Context, p hypervisor.Port) error {
-	_, err := g.executeHMP(ctx, fmt.Sprintf("hostfwd_remove %s %s:%s:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort))
+	_, err := g.monitor.executeHMP(ctx, fmt.Sprintf("hostfwd_remove %s %s:%s:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort))
 	return err
-}
-
-// executeHMP runs a human monitor (HMP) command and returns its output.
-func (g *guest) executeHMP(ctx context.Context, command string) (string, error) {
-	var output string
-	err := g.executeWith(ctx, "human-monitor-command", map[string]string{"command-line": command}, &output)
-	return output, err
 }

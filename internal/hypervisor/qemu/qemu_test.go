@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
@@ -332,7 +331,7 @@ func TestHungMonitor(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-client.Done()
-	g := &guest{runState: semaphore.NewWeighted(exclusiveWeight), dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	g := newGuest(&monitor{dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), changed: make(chan struct{}, 1)}, Options{})
 	defer g.release()
 	firstCtx, cancelFirst := context.WithCancel(t.Context())
 	first := make(chan error, 1)

@@ -53,9 +53,9 @@ type cpuSlot struct {
 }
 
 // cpuSlots returns the number of vCPUs and the free slots, in hotplug order.
-func (g *guest) cpuSlots(ctx context.Context) (taken int, free []cpuSlot, err error) {
+func (mon *monitor) cpuSlots(ctx context.Context) (taken int, free []cpuSlot, err error) {
 	var all []cpuSlot
-	if err := g.execute(ctx, "query-hotpluggable-cpus", &all); err != nil {
+	if err := mon.execute(ctx, "query-hotpluggable-cpus", &all); err != nil {
 		return 0, nil, err
 	}
 	slices.Reverse(all) // QEMU lists the slots in reverse order
@@ -67,7 +67,7 @@ func (g *guest) cpuSlots(ctx context.Context) (taken int, free []cpuSlot, err er
 // bytes.
 type memorySizes struct{ boot, requested, plugged int64 }
 
-func (g *guest) memorySizes(ctx context.Context) (memorySizes, error) {
+func (mon *monitor) memorySizes(ctx context.Context) (memorySizes, error) {
 	var summary struct {
 		Base int64 `json:"base-memory"`
 	}
@@ -77,7 +77,7 @@ func (g *guest) memorySizes(ctx context.Context) (memorySizes, error) {
 			Taken   int64 `json:"size"`
 		} `json:"data"`
 	}
-	err := errors.Join(g.execute(ctx, "query-memory-size-summary", &summary), g.execute(ctx, "query-memory-devices", &devices))
+	err := errors.Join(mon.execute(ctx, "query-memory-size-summary", &summary), mon.execute(ctx, "query-memory-devices", &devices))
 	if err != nil || len(devices) == 0 {
 		return memorySizes{boot: summary.Base}, err
 	}
@@ -86,17 +86,17 @@ func (g *guest) memorySizes(ctx context.Context) (memorySizes, error) {
 
 // Size implements hypervisor.Resizer.
 func (g *guest) Size(ctx context.Context) (hypervisor.Size, error) {
-	cpus, _, err := g.cpuSlots(ctx)
+	cpus, _, err := g.monitor.cpuSlots(ctx)
 	if err != nil {
 		return hypervisor.Size{}, err
 	}
-	m, err := g.memorySizes(ctx)
+	m, err := g.monitor.memorySizes(ctx)
 	return hypervisor.Size{CPUs: cpus, MemoryBytes: m.boot + max(m.requested, m.plugged)}, err
 }
 
 // Resize implements hypervisor.Resizer.
 func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
-	cpus, free, err := g.cpuSlots(ctx)
+	cpus, free, err := g.monitor.cpuSlots(ctx)
 	if err != nil {
 		return err
 	}
@@ -105,19 +105,19 @@ func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
 	}
 	for _, s := range free[:max(0, to.CPUs-cpus)] {
 		s.Props["driver"] = s.Type
-		if err := g.executeWith(ctx, "device_add", s.Props, nil); err != nil {
+		if err := g.monitor.executeWith(ctx, "device_add", s.Props, nil); err != nil {
 			return fmt.Errorf("add vCPU: %w", err)
 		}
 	}
-	m, err := g.memorySizes(ctx)
+	m, err := g.monitor.memorySizes(ctx)
 	more := to.MemoryBytes - m.boot
 	if err == nil && m.requested != more {
-		err = g.executeWith(ctx, "qom-set", map[string]any{"path": peripherals + moreMemoryID, "property": "requested-size", "value": more}, nil)
+		err = g.monitor.executeWith(ctx, "qom-set", map[string]any{"path": peripherals + moreMemoryID, "property": "requested-size", "value": more}, nil)
 	}
 	for err == nil && m.plugged != more {
 		has := humanize.IBytes(uint64(m.boot + m.plugged))
-		if err = g.awaitChange(ctx); err == nil {
-			m, err = g.memorySizes(ctx)
+		if err = g.monitor.awaitChange(ctx); err == nil {
+			m, err = g.monitor.memorySizes(ctx)
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w: the guest has %s of memory; either that memory is in use and cannot be unplugged, or the guest has no virtio-mem driver", hypervisor.ErrRefused, has)

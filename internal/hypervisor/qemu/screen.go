@@ -50,9 +50,9 @@ func (g *guest) Screenshot(ctx context.Context) ([]byte, error) {
 	}
 	path := screenFile(g.dir)
 	defer os.Remove(path)
-	err := g.executeWith(ctx, "screendump", map[string]string{"filename": path, "format": "png"}, nil)
+	err := g.monitor.executeWith(ctx, "screendump", map[string]string{"filename": path, "format": "png"}, nil)
 	if err != nil {
-		err = g.executeWith(ctx, "screendump", map[string]string{"filename": path}, nil)
+		err = g.monitor.executeWith(ctx, "screendump", map[string]string{"filename": path}, nil)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("take screenshot of guest %s: %w", g.id, err)

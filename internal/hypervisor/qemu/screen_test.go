@@ -99,7 +99,7 @@ func TestSeed(t *testing.T) {
 			RO   bool   `json:"ro"`
 		} `json:"inserted"`
 	}
-	if err := g.execute(t.Context(), "query-block", &blocks); err != nil {
+	if err := g.monitor.execute(t.Context(), "query-block", &blocks); err != nil {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprint(blocks); got != "[{{disk0 false}} {{seed true}}]" {

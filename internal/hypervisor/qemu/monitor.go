@@ -1,0 +1,203 @@
+package qemu
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
+)
+
+// monitor is the QMP connection to one QEMU process. It reconnects on demand and is safe for
+// concurrent use. Commands run through the methods in this file; typed queries, such as nodes, are
+// defined next to the code that needs them.
+type monitor struct {
+	id, dir string
+	pid     int
+	done    <-chan struct{} // closed when the process exits
+	// dialling is a context-aware mutex that serializes connection attempts.
+	dialling chan struct{}
+	// changed is signaled when the migration status changes or a device is removed.
+	changed chan struct{}
+
+	mu   sync.Mutex
+	qmp  *qmp.Client // nil if not connected
+	gone bool        // the guest has exited or been released
+}
+
+// close closes the connection and prevents reconnecting.
+func (mon *monitor) close() {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	mon.gone = true
+	if mon.qmp != nil {
+		_ = mon.qmp.Close()
+		mon.qmp = nil
+	}
+}
+
+// execute runs a QMP command without arguments.
+func (mon *monitor) execute(ctx context.Context, command string, result any) error {
+	return mon.executeWith(ctx, command, nil, result)
+}
+
+// executeWith runs a QMP command with arguments.
+func (mon *monitor) executeWith(ctx context.Context, command string, args, result any) error {
+	client, err := mon.client(ctx)
+	if err == nil {
+		err = client.Execute(ctx, command, args, result)
+	}
+	if err != nil {
+		return fmt.Errorf("guest %s: %w", mon.id, err)
+	}
+	return nil
+}
+
+// executeHMP runs a human monitor (HMP) command and returns its output.
+func (mon *monitor) executeHMP(ctx context.Context, command string) (string, error) {
+	var output string
+	err := mon.executeWith(ctx, "human-monitor-command", map[string]string{"command-line": command}, &output)
+	return output, err
+}
+
+// passFD sends a file descriptor to QEMU and registers it under name.
+func (mon *monitor) passFD(ctx context.Context, f *os.File, name string) error {
+	client, err := mon.client(ctx)
+	if err == nil {
+		err = client.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
+	}
+	if err != nil {
+		return fmt.Errorf("guest %s: pass file descriptor to QEMU: %w", mon.id, err)
+	}
+	return nil
+}
+
+var errGone = errors.New("guest process has exited")
+
+// client returns the QMP connection, reconnecting if it broke while the guest is still running. If
+// QEMU hangs, reconnecting blocks until ctx is done. Concurrent callers are bounded by their own
+// contexts.
+func (mon *monitor) client(ctx context.Context) (*qmp.Client, error) {
+	if client, err := mon.connected(); client != nil || err != nil {
+		return client, err
+	}
+	select {
+	case mon.dialling <- struct{}{}:
+		defer func() { <-mon.dialling }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("wait for QEMU monitor: %w", ctx.Err())
+	}
+	if client, err := mon.connected(); client != nil || err != nil {
+		return client, err // another caller reconnected
+	}
+	client, err := dialMonitor(ctx, mon.dir, mon.pid, mon.done, notifyOnChange(mon.changed))
+	if err != nil {
+		return nil, err
+	}
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	if mon.gone {
+		return nil, errors.Join(errGone, client.Close())
+	}
+	if mon.qmp != nil {
+		_ = mon.qmp.Close()
+	}
+	mon.qmp = client
+	return client, nil
+}
+
+// connected returns the current QMP connection, or nil if there is none or it broke.
+func (mon *monitor) connected() (*qmp.Client, error) {
+	mon.mu.Lock()
+	defer mon.mu.Unlock()
+	switch {
+	case mon.gone:
+		return nil, errGone
+	case mon.qmp == nil:
+		return nil, nil
+	}
+	select {
+	case <-mon.qmp.Done():
+		return nil, nil
+	default:
+		return mon.qmp, nil
+	}
+}
+
+// dialInterval is the retry interval for connecting to a socket that QEMU has yet to create.
+const dialInterval = 10 * time.Millisecond
+
+// dialMonitor connects to the QMP socket, retrying until QEMU is listening.
+func dialMonitor(ctx context.Context, dir string, pid int, done <-chan struct{}, onEvent func(qmp.Event)) (*qmp.Client, error) {
+	for {
+		conn, err := dial(ctx, monitorSocket(dir), pid)
+		if err == nil {
+			var client *qmp.Client
+			if client, err = qmp.New(ctx, conn, onEvent); err == nil {
+				return client, nil
+			}
+		}
+		select {
+		case <-done:
+			return nil, errors.New("guest process exited")
+		case <-ctx.Done():
+			return nil, fmt.Errorf("wait for QEMU monitor: %w", err)
+		case <-time.After(dialInterval):
+		}
+	}
+}
+
+// wait polls cond until it returns true or an error.
+func (mon *monitor) wait(ctx context.Context, cond func(context.Context) (bool, error)) error {
+	tick := time.NewTicker(savePollInterval)
+	defer tick.Stop()
+	for {
+		if ok, err := cond(ctx); ok || err != nil {
+			return err
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-mon.done:
+			return errors.New("guest process exited")
+		}
+	}
+}
+
+// awaitChange waits for a change event from QEMU, for at most migrationPollInterval.
+func (mon *monitor) awaitChange(ctx context.Context) error {
+	timer := time.NewTimer(migrationPollInterval)
+	defer timer.Stop()
+	select {
+	case <-mon.changed:
+	case <-timer.C:
+	case <-mon.done:
+		return errors.New("guest process exited")
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return nil
+}
+
+// notifyOnChange returns a QMP event handler that signals the channel on each change event.
+func notifyOnChange(changed chan<- struct{}) func(qmp.Event) {
+	return func(e qmp.Event) {
+		if !isChangeEvent(e) {
+			return
+		}
+		select {
+		case changed <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// isChangeEvent reports whether e is an event that migration or hotplug code waits for.
+func isChangeEvent(e qmp.Event) bool {
+	return slices.Contains([]string{"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED", "MEMORY_DEVICE_SIZE_CHANGE"}, e.Name)
+}

@@ -1,0 +1,139 @@
+package qemu
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// runControl queries and changes whether a guest's vCPUs run. It is safe for concurrent use.
+type runControl struct {
+	monitor *monitor
+	// runState is held in shared mode to query or change the run state. See withoutIothreads.
+	runState *semaphore.Weighted
+
+	mu       sync.Mutex
+	pausedAt time.Time
+}
+
+func newRunControl(mon *monitor) *runControl {
+	return &runControl{monitor: mon, runState: semaphore.NewWeighted(exclusiveWeight)}
+}
+
+// statusTimeout bounds a status query.
+const statusTimeout = time.Second
+
+// Status returns the run state. If QEMU does not respond in time, Status reports Halted when
+// a signal has stopped the process, and otherwise returns the error.
+func (r *runControl) Status(ctx context.Context) (hypervisor.Status, error) {
+	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	var s hypervisor.Status
+	err := r.withRunState(bounded, 1, func() (err error) {
+		s, err = r.status(bounded)
+		return err
+	})
+	if err != nil && bounded.Err() != nil && ctx.Err() == nil && isStopped(r.monitor.pid) {
+		return hypervisor.Status{State: hypervisor.Halted}, nil
+	}
+	return s, err
+}
+
+// isStopped reports whether a signal has stopped all threads of a process (state T in
+// proc_pid_stat(5)). Threads stopped by a debugger are in a different state.
+func isStopped(pid int) bool {
+	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
+	if err != nil || len(threads) == 0 {
+		return false
+	}
+	for _, path := range threads {
+		stat, err := os.ReadFile(path)
+		if err != nil {
+			return false
+		}
+		// The parenthesized command name before the state can contain any character.
+		_, after, _ := strings.Cut(string(stat[strings.LastIndexByte(string(stat), ')')+1:]), " ")
+		if !strings.HasPrefix(after, "T ") {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
+	var answer struct {
+		Running bool   `json:"running"`
+		Status  string `json:"status"`
+	}
+	if err := r.monitor.execute(ctx, "query-status", &answer); err != nil {
+		return hypervisor.Status{}, err
+	}
+	if state, ok := runStates[answer.Status]; ok {
+		return hypervisor.Status{State: state}, nil
+	}
+	reason, ok := pauseReasons[answer.Status]
+	if !ok {
+		reason = hypervisor.PauseReason(answer.Status)
+	}
+	return hypervisor.Status{State: hypervisor.Paused, Reason: reason}, nil
+}
+
+// runStates and pauseReasons translate QEMU's RunState (qapi/run-state.json). Any state not listed
+// also counts as paused.
+var (
+	runStates = map[string]hypervisor.RunState{
+		"running":        hypervisor.Running,
+		"suspended":      hypervisor.Running, // the guest suspended itself
+		"shutdown":       hypervisor.ShutDown,
+		"inmigrate":      hypervisor.Receiving,
+		"finish-migrate": hypervisor.Switchover,
+		"postmigrate":    hypervisor.Migrated,
+	}
+	pauseReasons = map[string]hypervisor.PauseReason{
+		"paused":    hypervisor.ByRequest,
+		"io-error":  hypervisor.ByDisk,
+		"prelaunch": hypervisor.NotStarted,
+	}
+)
+
+// Resume starts the vCPUs. If the guest was paused by an I/O error, the failed request
+// is retried.
+func (r *runControl) Resume(ctx context.Context) error {
+	return r.withRunState(ctx, 1, func() error { return r.monitor.execute(ctx, "cont", nil) })
+}
+
+// Pause stops the vCPUs.
+func (r *runControl) Pause(ctx context.Context) error {
+	r.mu.Lock()
+	r.pausedAt = time.Now()
+	r.mu.Unlock()
+	return r.withRunState(ctx, 1, func() error { return r.monitor.execute(ctx, "stop", nil) })
+}
+
+// lastPause returns the time of the last call to Pause.
+func (r *runControl) lastPause() time.Time {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.pausedAt
+}
+
+// resumeUnless resumes the guest. It ignores a failure if the guest has entered state in the
+// meantime.
+func (r *runControl) resumeUnless(ctx context.Context, state hypervisor.RunState) error {
+	err := r.Resume(ctx)
+	if err == nil {
+		return nil
+	}
+	if now, serr := r.Status(ctx); serr == nil && now.State == state {
+		return nil
+	}
+	return err
+}
