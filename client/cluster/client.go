@@ -22,7 +22,7 @@ var (
 	ErrChanged = errors.New("revision mismatch")
 	// ErrLost is returned when a task has been reassigned to another worker or a lock is held by
 	// another instance.
-	ErrLost = errors.New("held by another owner")
+	ErrLost = errors.New("the lock or task is held by another owner")
 	// ErrUnavailable is returned when the cluster temporarily cannot serve a request. A write that
 	// fails with it may still have been applied.
 	ErrUnavailable = errors.New("cluster temporarily unavailable")

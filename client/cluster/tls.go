@@ -42,7 +42,7 @@ func (c *Client) TLS(apps ...string) (*tls.Config, error) {
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own() },
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if is := appOf(s.PeerCertificates[0]); !slices.Contains(apps, is) {
-				return fmt.Errorf("peer belongs to app %q (want %s)", is, strings.Join(apps, " or "))
+				return fmt.Errorf("TLS peer belongs to app %q (want %s)", is, strings.Join(apps, " or "))
 			}
 			return nil
 		},

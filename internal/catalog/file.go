@@ -129,13 +129,13 @@ const compactTxnBytes = 1 << 20
 func hideSecrets(tx *bbolt.Tx) error {
 	b := tx.Bucket(schema.Key.Name())
 	if b == nil {
-		return fmt.Errorf("file contains no keys: %w", fs.ErrInvalid)
+		return fmt.Errorf("etcd database file contains no keys: %w", fs.ErrInvalid)
 	}
 	rewritten := map[string][]byte{} // nil deletes the revision
 	err := b.ForEach(func(at, value []byte) error {
 		kv := &mvccpb.KeyValue{}
 		if err := proto.Unmarshal(value, kv); err != nil {
-			return fmt.Errorf("damaged key: %w", err)
+			return fmt.Errorf("damaged key in etcd database file: %w", err)
 		}
 		key := string(kv.Key)
 		if strings.HasPrefix(key, contentPrefix) || strings.HasPrefix(key, contentOfPrefix) {
@@ -205,19 +205,19 @@ func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.K
 	kvs = map[string]*mvccpb.KeyValue{}
 	err = db.View(func(tx *bbolt.Tx) error {
 		for err := range tx.Check() {
-			return fmt.Errorf("file structure is damaged: %w", err)
+			return fmt.Errorf("etcd database file structure is damaged: %w", err)
 		}
 		b := tx.Bucket(schema.Key.Name())
 		if b == nil {
-			return fmt.Errorf("file contains no keys: %w", fs.ErrInvalid)
+			return fmt.Errorf("etcd database file contains no keys: %w", fs.ErrInvalid)
 		}
 		return b.ForEach(func(at, value []byte) error {
 			if len(at) < revisionBytes {
-				return errors.New("file structure is damaged: truncated revision")
+				return errors.New("etcd database file structure is damaged: truncated revision")
 			}
 			kv := &mvccpb.KeyValue{}
 			if err := proto.Unmarshal(value, kv); err != nil {
-				return fmt.Errorf("damaged key: %w", err)
+				return fmt.Errorf("damaged key in etcd database file: %w", err)
 			}
 			revision = max(revision, mvcc.BytesToRev(at).Main)
 			if mvcc.IsTombstone(at) {
@@ -245,7 +245,7 @@ func (s *Store) StartIncarnation(ctx context.Context, c *argonv1.Cluster, keyNam
 		s.etcd.Put(ctx, secretsPrefix+keyName, string(key)),
 	)
 	if err != nil {
-		return fmt.Errorf("catalog: write the restored cluster's new incarnation ID: %w", err)
+		return fmt.Errorf("catalog: write the new incarnation ID that marks the cluster as restored: %w", err)
 	}
 	for _, gone := range []string{leasePrefix, tokensPrefix, s.Clients.prefix} {
 		if err := s.etcd.Delete(ctx, gone, clientv3.WithPrefix()); err != nil {

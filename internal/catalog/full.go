@@ -33,7 +33,7 @@ func (s *Store) SetFull(ctx context.Context, full bool) error {
 		err = s.etcd.Delete(ctx, fullKey)
 	}
 	if err != nil {
-		return fmt.Errorf("catalog: update the flag that marks the catalog as full: %w", err)
+		return fmt.Errorf("catalog: set or clear the catalog-full flag: %w", err)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ type Remote interface {
 
 // errUpdatesOnly is returned when a confined server attempts a write other than the update of an
 // existing record.
-var errUpdatesOnly = errors.New("a server without the vote role can only update existing records")
+var errUpdatesOnly = errors.New("a server without the vote role can only update existing records in the catalog, not create or delete them")
 
 // remote returns the typed calls to use in place of etcd, or nil if this server is not confined.
 func (e etcd) remote() Remote {

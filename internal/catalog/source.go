@@ -48,7 +48,7 @@ type Stream interface {
 }
 
 // errOtherSource indicates that the view must switch to another source.
-var errOtherSource = errors.New("catalog: switching to another source")
+var errOtherSource = errors.New("catalog: switching to another source server")
 
 // From sets the view's source. Call it before Run.
 func (v *View) From(s Source) *View {
@@ -77,7 +77,7 @@ func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 		case <-advanced:
 		case <-ctx.Done():
 			release()
-			return nil, fmt.Errorf("catalog: wait for the full catalog: %w", ctx.Err())
+			return nil, fmt.Errorf("catalog: wait for the complete catalog to load: %w", ctx.Err())
 		}
 	}
 }
@@ -318,7 +318,7 @@ func (p *followClient) take(res *argonv1.FollowCatalogResponse) (whole bool, err
 	}
 	st.Revision = res.GetRevision()
 	if res.GetBehind().AsDuration() > 2*v.idleTimeout() {
-		return false, errors.New("catalog: source server is out of date")
+		return false, errors.New("catalog: the source server's copy of the catalog is out of date")
 	}
 	heard := time.Now().Add(-res.GetBehind().AsDuration())
 	if !p.began {

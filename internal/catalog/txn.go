@@ -198,7 +198,7 @@ func (t descriptor[T]) change(r T, v verb) (change, error) {
 	case v == creating:
 		c.guards = []guard{{key: c.key, refused: taken}}
 	case t.revision(r) == 0: // as a guard, revision 0 would mean that the record does not exist
-		return change{}, fmt.Errorf("catalog: write %s: record was not read first", c.what)
+		return change{}, fmt.Errorf("catalog: write %s: record was not read first, so it has no revision to compare", c.what)
 	default:
 		c.guards = []guard{{key: c.key, revision: t.revision(r), refused: changed}}
 	}

@@ -63,7 +63,7 @@ func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address str
 	creds, err := admission.SaveResponse(m.dir, res, key, tok)
 	if err != nil {
 		name := res.GetServer().GetMeta().GetName()
-		return nil, &admission.RecordError{Server: name, Err: fmt.Errorf("%s admitted this server as %s, but the response is unusable; it must be removed, then join with a new token: %w",
+		return nil, &admission.RecordError{Server: name, Err: fmt.Errorf("%s admitted this server as %s, but the response is unusable; remove this server from the cluster, then join with a new token: %w",
 			req.GetAddress(), name, err)}
 	}
 	if err := m.dir.SaveSuccessions(res.GetCluster()); err != nil {

@@ -17,5 +17,5 @@ func Trusted(v *argonv1.Volume) bool {
 
 // UntrustedError explains why a container cannot mount v.
 func UntrustedError(v *argonv1.Volume) error {
-	return fmt.Errorf("volume %s is untrusted: an image, an import, a machine or a client has written its file system", v.GetMeta().GetName())
+	return fmt.Errorf("volume %s is untrusted and cannot be mounted in a container: an image, an import, a machine or a client has written its file system", v.GetMeta().GetName())
 }

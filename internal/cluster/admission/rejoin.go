@@ -44,7 +44,7 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 }
 
 // ErrNotFormerMember means that a server cannot rejoin, and must join as a new server.
-var ErrNotFormerMember = errors.New("the server was not part of an earlier incarnation")
+var ErrNotFormerMember = errors.New("the server was not a member before the recovery or restore")
 
 func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, error) {
 	for _, text := range c.GetFormerCaCertificatesPem() {
@@ -56,7 +56,7 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 			return who, nil
 		}
 	}
-	return pki.Identity{}, fmt.Errorf("%w of cluster %s: empty its directory first", ErrNotFormerMember, c.GetName())
+	return pki.Identity{}, fmt.Errorf("%w of cluster %s: empty its directory first, then join it as a new server", ErrNotFormerMember, c.GetName())
 }
 
 // rejoinedRecord returns the record of a rejoining server, which combines its previous identity

@@ -35,7 +35,7 @@ var ErrResponseTooLarge = status.Errorf(codes.ResourceExhausted, "request reads 
 
 var (
 	errTooManyOperations = status.Errorf(codes.InvalidArgument, "transaction has more than %d comparisons and operations", maxOperations)
-	errRepeatedReads     = status.Errorf(codes.InvalidArgument, "transaction reads a key more than %d times", maxReadsPerKey)
+	errRepeatedReads     = status.Errorf(codes.InvalidArgument, "transaction reads a key more than %d times, which exceeds the limit", maxReadsPerKey)
 )
 
 // footprint lists what a request loads. Both branches of a transaction count.

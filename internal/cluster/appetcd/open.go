@@ -66,7 +66,7 @@ func (p *App) loadOrRegister(ctx context.Context) error {
 		next++
 	}
 	if next > maxNumber {
-		return errors.New("no key space numbers are left for a new app")
+		return errors.New("cannot create an etcd key space for a new app: all key space numbers are in use")
 	}
 	_, err = clientv3.RetryKVClient(p.etcd).Txn(ctx, registration(p.id, next), grpc.WaitForReady(true))
 	return clientv3.ContextError(ctx, err) // The next call reads the result.

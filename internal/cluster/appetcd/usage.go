@@ -31,7 +31,7 @@ func setFullMarker(ctx context.Context, etcd *clientv3.Client, key string, full 
 		_, err = etcd.Delete(ctx, key)
 	}
 	if err != nil {
-		return fmt.Errorf("update quota marker: %w", err)
+		return fmt.Errorf("update the key that marks an app as over its etcd quota: %w", err)
 	}
 	return nil
 }

@@ -205,7 +205,7 @@ func (r *Renewer) signLocally(ctx context.Context, was *pki.Bundle, request []by
 // requestRenewal tries each voter in turn. Voters identify this server by the certificate in the
 // request and not by a TLS client certificate, which may have expired.
 func (r *Renewer) requestRenewal(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
-	why := errors.New("no known voters")
+	why := errors.New("this server knows no voters to contact")
 	for _, s := range r.Identity().ShuffledVoters() {
 		cert, err := r.requestRenewalFrom(ctx, s, was, request)
 		if err == nil || errors.Is(err, identity.ErrRemoved) {

@@ -132,7 +132,7 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 	})
 	err = cmp.Or(err, conflict)
 	if errors.Is(err, errStale) {
-		err = denied("update a record at a revision that it never had")
+		err = denied("update a record using an invalid revision")
 	}
 	if err != nil {
 		return nil, err

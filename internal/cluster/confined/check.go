@@ -15,7 +15,7 @@ import (
 var errDenied = errors.New("not allowed for a server without the vote role")
 
 // errStale means that the caller has read a newer revision of a record than this voter's view has.
-var errStale = errors.New("the voter has not seen the record's revision yet")
+var errStale = errors.New("the voter's copy of the catalog is older than the record being updated")
 
 const (
 	// maxRecords bounds the records in one update: a machine, a checkpoint and the machine's disks.

@@ -228,7 +228,7 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 			// The snapshots are deleted with the checkpoint, so they must belong to this
 			// checkpoint.
 			if record.Snapshot(c.updatedVolume(volumeID), snapshotID).GetGroup() != was.GetMeta().GetId() {
-				return denied("claim snapshot %d of volume %.64q", snapshotID, volumeID)
+				return denied("claim snapshot %d of volume %.64q for a checkpoint that it does not belong to", snapshotID, volumeID)
 			}
 		}
 		next.Snapshots = is.GetSnapshots()

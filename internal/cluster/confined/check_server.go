@@ -88,7 +88,7 @@ func (c checker) checkAddress(own *argonv1.Server, address string) error {
 		}
 	}
 	if record.Loopback(address) && !record.Loopback(own.GetAddress()) {
-		return denied("move to the loopback address %s", address)
+		return denied("change its address to the loopback address %s", address)
 	}
 	ip, err := netip.ParseAddr(address)
 	if err != nil {
@@ -132,7 +132,7 @@ func disks(was, is, next *argonv1.Server) error {
 	for _, d := range is.GetDisks() {
 		name := record.DiskName(d)
 		if old := record.Disk(was, name); old != nil && (old.GetClass() != d.GetClass() || old.GetLeaving() != d.GetLeaving()) {
-			return denied("change the class or the removal of disk %.64q", name)
+			return denied("change the class, or start or cancel the removal of disk %.64q", name)
 		}
 	}
 	next.Disks = is.GetDisks()

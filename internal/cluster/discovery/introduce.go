@@ -69,7 +69,7 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 	}
 	caller := identity.EndpointFromProto(req.GetSelf())
 	if who.Kind != pki.KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
-		return nil, fmt.Errorf("invalid introduction of server %q at %q: a server may announce only its own valid address", caller.ServerID, caller.Address)
+		return nil, fmt.Errorf("invalid address announcement for server %q at %q: a server may announce only its own valid address", caller.ServerID, caller.Address)
 	}
 	// Do not save the address of a confined server. It is not a catalog endpoint, and it could
 	// otherwise force repeated disk writes, during which the member's lock is held.

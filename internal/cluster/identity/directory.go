@@ -280,7 +280,7 @@ func (d Dir) AddSuccessions(c *pki.Credentials) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("read succession certificates (the CA's replacement history): %w", err)
+		return fmt.Errorf("read the history of CA replacements: %w", err)
 	}
 	now := c.Bundle()
 	next, err := pki.NewBundle(now.Certificate, now.Trusted, pki.PEMBlocks(rest), now.Certificate.Leaf.NotBefore)

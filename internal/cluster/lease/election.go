@@ -156,7 +156,7 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 		Then(clientv3.OpPut(LeaderKey, p.Identity.ServerID, clientv3.WithLease(lease))).
 		Commit()
 	if err != nil {
-		return 0, fmt.Errorf("campaign for leadership: %w", err)
+		return 0, fmt.Errorf("take part in the leader election: %w", err)
 	}
 	if !res.Succeeded {
 		return 0, nil

@@ -9,7 +9,7 @@ import (
 )
 
 // ErrExceeded is returned when a server has reached one of its limits.
-var ErrExceeded = errors.New("per-server limit on connections, requests or bytes in flight exceeded at the peer; try again later")
+var ErrExceeded = errors.New("the remote server's limit on connections, requests or bytes in flight from one server was exceeded; try again later")
 
 // Counter counts one resource for each server. The zero value is ready, and safe for concurrent use.
 type Counter struct {

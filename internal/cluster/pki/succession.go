@@ -36,7 +36,7 @@ func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, n
 	template.URIs = []*url.URL{{Scheme: identityScheme, Host: successionHost, Path: "/" + clusterID + "/" + strconv.FormatUint(uint64(incarnation), 10)}}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.Cert, next.Key.Public(), a.Key)
 	if err != nil {
-		return nil, fmt.Errorf("sign succession certificate: %w", err)
+		return nil, fmt.Errorf("sign the new CA with the previous CA: %w", err)
 	}
 	return x509.ParseCertificate(der)
 }

@@ -182,7 +182,7 @@ func (b *Backups) TakeBackup(ctx context.Context) error {
 // fetchBackup downloads a backup from a voter. A confined server receives one without the cluster's
 // keys.
 func (b *Backups) fetchBackup(ctx context.Context, path string) error {
-	why := errors.New("no known voters")
+	why := errors.New("this server knows no voters to contact")
 	for _, s := range b.Identity().ShuffledVoters() {
 		if why = b.fetchBackupFrom(ctx, s, path); why == nil {
 			return nil

@@ -138,7 +138,7 @@ func (r *Recovery) read(ctx context.Context) error {
 		r.Skipped = append(r.Skipped, err)
 	}
 	if r.State == nil {
-		return errors.Join(fmt.Errorf("directory %s contains no usable records of the catalog: try another server, or run `argon cluster restore` with a backup", r.dir), errors.Join(r.Skipped...))
+		return errors.Join(fmt.Errorf("directory %s contains no usable copy of the catalog: try another server, or run `argon cluster restore` with a backup", r.dir), errors.Join(r.Skipped...))
 	}
 	return nil
 }
@@ -244,7 +244,7 @@ func (r *Recovery) checkConflicts(s *argonv1.Server) error {
 			continue
 		}
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
-			return fmt.Errorf("the catalog being recovered has another server named %s, to which this directory does not belong", s.GetMeta().GetName())
+			return fmt.Errorf("the catalog being recovered has another server named %s, which conflicts with this server's name", s.GetMeta().GetName())
 		}
 		if err := admission.CheckConflicts(s, []*argonv1.Server{other}); err != nil {
 			return fmt.Errorf("the catalog being recovered already has server %s at %s: replace it with --name %s, or specify another --address", other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
@@ -261,7 +261,7 @@ func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.
 		former, err = nil, nil
 	}
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, nil, errors.New("this server was never a voter, so its backup lacks the CA key that proves to returning voters that they are superseded: " + "recover on a former voter or restore a backup, or add --voters-gone if all voters are destroyed")
+		return nil, nil, errors.New("this server was never a voter, so its backup lacks the CA key, without which old voters could return and run a second cluster: " + "recover on a former voter or restore a backup, or add --voters-gone if all voters are destroyed")
 	}
 	if err != nil {
 		return nil, nil, err

@@ -40,7 +40,7 @@ func Rejoin(ctx context.Context, dir, address, tokenText, version string, now ti
 		return nil, "", err
 	}
 	if pki.FingerprintOf(creds.Bundle().CA()) == tok.Fingerprint {
-		return nil, "", fmt.Errorf("server %s already belongs to that incarnation of cluster %s and does not need to rejoin: start it", id.ServerName, id.ClusterName)
+		return nil, "", fmt.Errorf("server %s already belongs to the recovered cluster %s and does not need to rejoin: start it", id.ServerName, id.ClusterName)
 	}
 	res, key, err := requestReadmission(ctx, id, creds, address, tok, version)
 	if err != nil {

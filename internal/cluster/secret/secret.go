@@ -44,7 +44,7 @@ type Keys struct {
 }
 
 // ErrNoKey is returned when no reachable server has the key.
-var ErrNoKey = errors.New("no reachable server has the encryption key")
+var ErrNoKey = errors.New("no reachable server has the secret's encryption key")
 
 // idOf returns the ID of a key. The ID identifies the key without revealing anything about it.
 func idOf(key []byte) string {

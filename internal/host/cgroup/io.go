@@ -54,7 +54,7 @@ func OpenIOGroup(dir string) (*IOGroup, error) {
 	}
 	home, err := os.OpenFile(filepath.Join(strings.TrimSuffix(dir, ioSuffix), "cgroup.procs"), os.O_WRONLY, 0)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open own cgroup: %w", err), io.Close())
+		return nil, errors.Join(fmt.Errorf("open this process's cgroup: %w", err), io.Close())
 	}
 	return &IOGroup{io, home}, nil
 }
@@ -89,7 +89,7 @@ func (g *IOGroup) Close() error {
 
 func moveSelf(procs *os.File) error {
 	if _, err := procs.WriteString("0"); err != nil {
-		return fmt.Errorf("move to another cgroup: %w", err)
+		return fmt.Errorf("move this process to another cgroup: %w", err)
 	}
 	return nil
 }

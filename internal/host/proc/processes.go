@@ -276,7 +276,7 @@ func (s *Processes) Limit(id string, l cgroup.Limits) error {
 		if l == (cgroup.Limits{}) {
 			return nil
 		}
-		return fmt.Errorf("%w: it isolates guests with %s", ErrCannotLimit, s.opts.Tree.Describe())
+		return fmt.Errorf("%w (guest isolation: %s)", ErrCannotLimit, s.opts.Tree.Describe())
 	}
 	return one.group.SetCPU(l)
 }

@@ -22,7 +22,7 @@ import (
 
 // ErrNoSupervisor is returned when this process was not started by a supervisor or its supervisor
 // has exited.
-var ErrNoSupervisor = errors.New("no supervisor")
+var ErrNoSupervisor = errors.New("no supervisor process is running")
 
 // Client is the daemon's end of the connection. It also tracks the deadline and kills the guests
 // itself if the supervisor hangs. It is safe for concurrent use.

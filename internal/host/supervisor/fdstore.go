@@ -34,7 +34,7 @@ func (s *fdStore) put(name string, f *os.File) error {
 	case name == "":
 		return errors.Join(errors.New("stored file descriptor requires a name"), f.Close())
 	case old == nil && len(s.files) >= maxStoredFiles:
-		return errors.Join(fmt.Errorf("fd store is full (%d files)", maxStoredFiles), f.Close())
+		return errors.Join(fmt.Errorf("the supervisor's fd store is full (%d files)", maxStoredFiles), f.Close())
 	case old != nil:
 		_ = old.Close()
 	}
@@ -139,7 +139,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	r.files = append(r.files, m.Files...)
 	switch {
 	case len(m.Files) > 0 && len(r.files) > maxPendingFiles:
-		err = fmt.Errorf("received %d file descriptors without a keep request for the fd store", len(r.files))
+		err = fmt.Errorf("received %d file descriptors without a request to store them", len(r.files))
 	case errors.Is(err, io.EOF):
 		err = io.EOF // io.Reader requires an unwrapped EOF.
 	}
@@ -149,7 +149,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 // next dequeues the oldest received descriptor.
 func (r *fileReader) next() (*os.File, error) {
 	if len(r.files) == 0 {
-		return nil, errors.New("keep request for the fd store has no file descriptor")
+		return nil, errors.New("request to store a file descriptor arrived without one")
 	}
 	f := r.files[0]
 	r.files = r.files[1:]

@@ -119,9 +119,9 @@ func parseRequest(line []byte) (request, error) {
 	}
 	switch {
 	case r.Seq == 0:
-		return r, errors.New("request has no sequence number")
+		return r, errors.New("supervisor request has no sequence number")
 	case r.Op == opStart && r.Process == nil:
-		return r, errors.New("start request has no process")
+		return r, errors.New("start request does not specify a process")
 	}
 	switch r.Op {
 	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits:

@@ -81,7 +81,7 @@ func (d *Disks) owns(label *argonv1.DiskLabel) bool {
 // reattach finds a recorded disk: a directory at its recorded path, or a device by its file system's UUID.
 func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 	if uuid.Validate(r.GetId()) != nil || diskNumber(r.GetName()) == 0 || !filepath.IsAbs(r.GetPath()) {
-		return errors.New("invalid disk record")
+		return errors.New("invalid disk record in the catalog: bad ID, name or path")
 	}
 	a := diskEntry{Name: r.GetName(), Root: filepath.Dir(r.GetPath()), ID: r.GetId(), Class: r.GetClass(), Hardware: r.GetHardware()}
 	mountPoint := filepath.Join(d.dir, a.Name)
@@ -198,7 +198,7 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 		case err != nil || dir != fmt.Sprintf("%s/%d", sb.VolumeID, sb.ReplicaID):
 			continue
 		case sb.ClusterID != d.owner.ClusterID:
-			return nil, fmt.Errorf("%w (ID %q), possibly the only ones: add it to a server of that cluster", volume.ErrForeignDisk, sb.ClusterID)
+			return nil, fmt.Errorf("%w (ID %q), which may have no other copy of the data: add the disk to a server of that cluster", volume.ErrForeignDisk, sb.ClusterID)
 		}
 		r := &argonv1.FoundReplica{
 			VolumeId: sb.VolumeID, ReplicaId: sb.ReplicaID, SealedEpoch: sb.SealedEpoch, Incarnation: sb.Incarnation, Based: sb.Base != layer.BaseRef{},

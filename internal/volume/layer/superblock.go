@@ -90,7 +90,7 @@ var (
 	// ErrNoSuperblock indicates that a block is damaged or is not a superblock.
 	ErrNoSuperblock = errors.New("no valid superblock")
 	// ErrNewerFormat indicates that a newer version of argon wrote the superblock.
-	ErrNewerFormat = errors.New("written by a newer version")
+	ErrNewerFormat = errors.New("written by a newer version of argon")
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -132,7 +132,7 @@ func (s *Store) Create(spec volume.ReplicaSpec) (volume.CreateResult, error) {
 		return result, nil
 	}
 	if spec.Base != nil || spec.Behind {
-		return result, errors.New("a local volume cannot have a base image or snapshot, or be resynced")
+		return result, errors.New("local volumes do not support base images, base snapshots or resync")
 	}
 	if err := s.create(spec); err != nil {
 		return result, fmt.Errorf("create file of local volume %s: %w", spec.VolumeID, err)

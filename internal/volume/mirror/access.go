@@ -96,7 +96,7 @@ func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) erro
 		return fmt.Errorf("look up the size of volume %s: %w: %w", volumeID, replica.ErrDenied, err)
 	}
 	if !allows(v) {
-		return fmt.Errorf("grow a replica of volume %s to %d bytes, beyond the volume's size: %w", volumeID, size, replica.ErrDenied)
+		return fmt.Errorf("cannot grow a replica of volume %s to %d bytes, beyond the volume's size: %w", volumeID, size, replica.ErrDenied)
 	}
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 var (
 	// ErrCatalogBehind indicates that a replica has seen a higher epoch than the catalog records
 	// (rule I9).
-	ErrCatalogBehind = errors.New("the catalog is older than the volume")
+	ErrCatalogBehind = errors.New("the catalog is older than the volume's replicas")
 	// ErrReplicasLost indicates that no replica in the in-sync set can be trusted.
 	ErrReplicasLost = errors.New("no in-sync replica remains")
 	// ErrRestarted indicates that every in-sync replica restarted while the primary kept running,
@@ -94,7 +94,7 @@ func choose(set []Member, answers map[uint32]replicaProbe, clean, mayWait bool) 
 	case len(changed) == len(set):
 		return choice{keep: changed[:1], restarted: true}
 	case len(failed) > 0 && len(failed)+len(changed) == len(set):
-		return choice{err: fmt.Errorf("%d failed, %d restarted with unflushed writes: %w", len(failed), len(changed), ErrReplicasLost)}
+		return choice{err: fmt.Errorf("%d replicas failed, %d restarted with unflushed writes: %w", len(failed), len(changed), ErrReplicasLost)}
 	}
 	return choice{wait: true}
 }

@@ -95,7 +95,7 @@ func (l *replicaConn) hello(g wire.Greeting) (wire.Info, error) {
 		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
 	}
 	if h.Verb != wire.Hello {
-		return wire.Info{}, fmt.Errorf("seal replica %d: unexpected response verb %d: %w", g.ReplicaID, h.Verb, wire.ErrFrame)
+		return wire.Info{}, fmt.Errorf("seal replica %d: unexpected response type %d: %w", g.ReplicaID, h.Verb, wire.ErrFrame)
 	}
 	if h.Status != wire.OK {
 		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, h.Err(answer))
@@ -342,7 +342,7 @@ func (l *replicaConn) readOne(buf []byte) error {
 	delete(l.pending, h.ID)
 	l.mu.Unlock()
 	if m == nil {
-		return fmt.Errorf("response to an unknown request: %w", wire.ErrFrame)
+		return fmt.Errorf("replica sent a response to an unknown request: %w", wire.ErrFrame)
 	}
 	l.load.Add(-int64(len(m.Data)))
 	info, status, err := l.payload(h, m)

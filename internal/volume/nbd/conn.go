@@ -167,7 +167,7 @@ func (c *conn) setDeadline(t time.Time) error {
 var (
 	errDisconnect     = errors.New("client disconnected")
 	errStopping       = errors.New("server is shutting down")
-	errReaderReplaced = errors.New("another goroutine took over reading")
+	errReaderReplaced = errors.New("another goroutine took over reading from the NBD connection")
 	errHangUp         = errors.New("device closed")
 )
 

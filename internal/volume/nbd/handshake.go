@@ -185,7 +185,7 @@ func (h *negotiator) exportName(data []byte) error {
 
 func (h *negotiator) list(opt proto.Option, data []byte) {
 	if len(data) != 0 {
-		h.fail(opt, proto.RepErrInvalid, "list option must not have data")
+		h.fail(opt, proto.RepErrInvalid, "NBD_OPT_LIST must not have data")
 		return
 	}
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(h.export)))
@@ -240,7 +240,7 @@ func (h *negotiator) flags() uint16 {
 
 func (h *negotiator) structuredReply(opt proto.Option, data []byte) {
 	if len(data) != 0 {
-		h.fail(opt, proto.RepErrInvalid, "structured reply option must not have data")
+		h.fail(opt, proto.RepErrInvalid, "NBD_OPT_STRUCTURED_REPLY must not have data")
 		return
 	}
 	h.session.structured = true

@@ -66,7 +66,7 @@ func (r *Replica) maintain(do func() error) error {
 	if r.health(wire.Good) == wire.Failed {
 		return ErrFailed
 	}
-	return r.classifyError("maintain layers", do())
+	return r.classifyError("maintain snapshot layers", do())
 }
 
 // Compactable reports whether Compact has work to do. A replica whose disk failed is not compacted,

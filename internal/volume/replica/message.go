@@ -61,7 +61,7 @@ func (s *Session) read(m *wire.Message) error {
 	case m.Verb == wire.Sums:
 		return s.sums(m)
 	}
-	return fmt.Errorf("unknown verb %d: %w", m.Verb, volume.ErrRange)
+	return fmt.Errorf("unknown replica request type %d: %w", m.Verb, volume.ErrRange)
 }
 
 func (s *Session) sums(m *wire.Message) (err error) {

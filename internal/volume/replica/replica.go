@@ -527,7 +527,7 @@ func checkSize(size int64) error {
 
 func (r *Replica) checkBits(off, n, grain int64, bits []byte) error {
 	if grain <= 0 || int64(len(bits))*8*grain < n {
-		return fmt.Errorf("bitmap of %d bytes for %d bytes with grain %d: %w", len(bits), n, grain, volume.ErrRange)
+		return fmt.Errorf("bitmap of %d bytes cannot cover %d bytes at %d bytes per bit: %w", len(bits), n, grain, volume.ErrRange)
 	}
 	return r.check(off, n)
 }

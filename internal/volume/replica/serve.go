@@ -164,7 +164,7 @@ func (c *serverConn) hello(ctx context.Context, store Manager, authorize Authori
 		return fmt.Errorf("replica connection from %s: %w", c.nc.RemoteAddr(), err)
 	}
 	if h.Verb != wire.Hello {
-		return fmt.Errorf("replica connection from %s begins with verb %d: %w", c.nc.RemoteAddr(), h.Verb, wire.ErrFrame)
+		return fmt.Errorf("replica connection from %s begins with request type %d instead of hello: %w", c.nc.RemoteAddr(), h.Verb, wire.ErrFrame)
 	}
 	payload := make([]byte, h.Payload)
 	if _, err := io.ReadFull(c.in, payload); err != nil {
@@ -199,7 +199,7 @@ func (c *serverConn) seal(store Manager, g wire.Greeting, join uint64, access Ac
 		return info, err
 	}
 	if g.ClusterID != r.opts.ClusterID {
-		return info, fmt.Errorf("primary of cluster %s: %w", g.ClusterID, ErrForeign)
+		return info, fmt.Errorf("reject connection from a primary in cluster %s: %w", g.ClusterID, ErrForeign)
 	}
 	// Also allow the replica's sealed epoch, which is higher than the catalog's epoch after the
 	// catalog has been restored from a backup.
@@ -406,7 +406,7 @@ func validateRequest(h wire.Header) error {
 		payload = h.Len
 	}
 	if h.Verb == wire.Hello || h.Status != wire.OK || int64(h.Payload) != payload || bufferBytes(h) > volume.MaxRequest {
-		return fmt.Errorf("request of verb %d for %d bytes with a payload of %d: %w", h.Verb, h.Len, h.Payload, wire.ErrFrame)
+		return fmt.Errorf("replica request of type %d for %d bytes has a payload of %d bytes: %w", h.Verb, h.Len, h.Payload, wire.ErrFrame)
 	}
 	return nil
 }

@@ -194,7 +194,7 @@ func (s *Store) open(dir string) (*Replica, error) {
 		s.opts.Log.Warn("replica table sectors are corrupt; treating their regions as changed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "sectors", n)
 	}
 	if f.Lost() {
-		_ = r.failOn(fmt.Errorf("replica tables no longer map blocks to layers: %w", volume.ErrDamaged))
+		_ = r.failOn(fmt.Errorf("the replica's tables that map blocks to snapshot layers are corrupt: %w", volume.ErrDamaged))
 	}
 	return r, nil
 }

@@ -131,7 +131,7 @@ func (s *Reader) check(h recordHeader) error {
 		ok = h.payloadLen == 0 && !s.header.Whole()
 	case kindEnd:
 		if h.payloadLen != sumSize || h.off != s.header.Size || h.len != s.records {
-			return fmt.Errorf("%w: end record does not match the stream", ErrDamaged)
+			return fmt.Errorf("%w: the final record does not match the preceding data", ErrDamaged)
 		}
 		return nil
 	}

@@ -62,7 +62,7 @@ func (s *Writer) Zeros(off, n int64) error {
 
 func (s *Writer) record(h recordHeader, payload []byte) {
 	if s.err == nil && (h.off < s.next || h.len <= 0 || h.len > s.size-h.off || (h.off|h.len)%volume.SectorSize != 0) {
-		s.err = fmt.Errorf("stream: record at offset %d with length %d is out of order or outside the volume", h.off, h.len)
+		s.err = fmt.Errorf("snapshot stream: record at offset %d with length %d is out of order or outside the volume", h.off, h.len)
 	}
 	var b [recordHeaderSize]byte
 	h.marshal(&b, payload)
@@ -83,7 +83,7 @@ func (s *Writer) Close() error {
 	s.write(b[:])
 	s.write(sum)
 	err := s.err
-	s.err = errors.New("stream: write after close")
+	s.err = errors.New("snapshot stream: write after close")
 	return err
 }
 

@@ -130,7 +130,7 @@ func DialFile(ctx context.Context, path string, opts Options) (conn *os.File, si
 	}
 	defer c.nc.Close() // The returned file is a duplicate that the caller owns.
 	if conn, err = c.nc.(*net.UnixConn).File(); err != nil {
-		return nil, 0, 0, fmt.Errorf("duplicate NBD connection: %w", err)
+		return nil, 0, 0, fmt.Errorf("dup the NBD connection's file descriptor: %w", err)
 	}
 	return conn, c.Size, c.Flags, nil
 }
