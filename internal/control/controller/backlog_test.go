@@ -21,7 +21,7 @@ func TestBacklog(t *testing.T) {
 	st.Machines.Get("19").Assignment.ServerId = "lost"
 	st.Relink()
 	seen, p, planned := Observation{Lost: map[string]time.Time{"lost": now}}, NewPlanner(), map[catalog.Ref]bool{}
-	p.slice = 3
+	p.queue.slice = 3
 	plan := func() {
 		for _, a := range p.Plan(st, catalog.Changes{}, now, seen) {
 			planned[a.subject] = true
@@ -30,7 +30,7 @@ func TestBacklog(t *testing.T) {
 	if plan(); len(planned) != 4 || !planned[catalog.Ref{Kind: catalog.KindMachine, ID: "19"}] {
 		t.Errorf("first plan covers %v", planned)
 	}
-	for len(p.backlog) > 0 {
+	for len(p.queue.backlog) > 0 {
 		plan()
 	}
 	if len(planned) != 40 {

@@ -55,7 +55,7 @@ func Run(ctx context.Context, o Options) error {
 	tick := time.NewTicker(o.Tick)
 	defer tick.Stop()
 	p, c := NewPlanner(), &check{log: o.Log, sync: o.Observer.view.Sync}
-	p.slice = planSlice
+	p.queue.slice = planSlice
 	defer c.running.Wait()
 	for {
 		changed := o.Observer.view.Changed()
@@ -66,7 +66,7 @@ func Run(ctx context.Context, o Options) error {
 			if o.Planned(took); c.next.IsZero() { // Postpone the first check for missed changes, because a new leader plans every record anyway.
 				c.next = began.Add(checkCostRatio * took)
 			}
-			if len(p.backlog) == 0 && !changes(plan) {
+			if len(p.queue.backlog) == 0 && !changes(plan) {
 				if plan = append(plan, c.missed(ctx, p, s)...); len(plan) == 0 {
 					plan = p.Balance()
 				}
@@ -77,7 +77,7 @@ func Run(ctx context.Context, o Options) error {
 			}
 		}
 		var more <-chan time.Time
-		if len(p.backlog) > 0 {
+		if len(p.queue.backlog) > 0 {
 			changed, more = nil, time.After(slicePause)
 		}
 		select {

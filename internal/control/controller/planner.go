@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -37,9 +36,7 @@ type Planner struct {
 	// scrubbing is true while a volume is being scrubbed. Other volumes wait in scrubQueue.
 	scrubbing bool
 
-	// last is the state of the previous plan, and missing holds the servers that were lost then.
-	last    *catalog.State
-	missing map[string]time.Time
+	queue *workQueue
 	// ledger tracks st and applies changes to its machines, volumes and images.
 	ledger *placement.Ledger
 	// reportedLost holds the servers for which a server-lost event has been emitted.
@@ -48,46 +45,29 @@ type Planner struct {
 	balancer   balancer
 	evacuation evacuation
 
-	// backlog holds the records that still await a full replan. Each plan takes at most p.slice
-	// records from the backlog, or all of them if p.slice is 0. Planning all of a large cluster
-	// takes seconds, which must not delay the failover of a lost server's machines.
-	backlog []catalog.Ref
-	slice   int
-
-	waiting map[catalog.Ref]struct{}
-	times   *btree.BTreeG[replanTimer]
 	// scrubQueue holds the volumes that are waiting to be scrubbed, one at a time.
 	scrubQueue btree.Set[string]
 }
 
-// replanTimer is the time at which a record must be replanned.
-type replanTimer struct {
-	at     time.Time
-	record catalog.Ref
-}
-
-func (a replanTimer) before(b replanTimer) bool {
-	return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.record.Kind, b.record.Kind), cmp.Compare(a.record.ID, b.record.ID)) < 0
-}
-
 // NewPlanner returns a Planner whose first plan covers the whole catalog.
 func NewPlanner() *Planner {
-	return &Planner{reportedLost: map[string]bool{}, waiting: map[catalog.Ref]struct{}{}, times: btree.NewBTreeG(replanTimer.before)}
+	return &Planner{reportedLost: map[string]bool{}, queue: newWorkQueue()}
 }
 
 // Plan returns the actions to take now. changes lists the changes since the state of the previous
 // plan, and seen must be an observation of st.
 func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) []Action {
-	todo := p.todo(st, changes, now, seen)
+	todo := p.queue.next(st, changes, now, seen)
 	p.now, p.seen, p.actions = now, seen, nil
 	p.st = st.Clone()
 	if todo.reset {
+		p.scrubQueue.Clear()
 		p.ledger = placement.NewLedger(p.st)
 		p.ledger.Settle() // do this expensive step now rather than during a failover
 	} else {
-		p.ledger.Follow(p.st, maps.Keys(placement.Touched(p.last, st, changes)))
+		p.ledger.Follow(p.st, maps.Keys(placement.Touched(p.queue.last, st, changes)))
 	}
-	p.last, p.missing = st, seen.Lost
+	p.queue.advance(st, now, seen)
 	p.scrubbing = scrubbing(st)
 	each(p, todo, catalog.KindServer, &st.Servers, p.server)
 	each(p, todo, catalog.KindApp, &st.Apps, p.app)
@@ -139,10 +119,10 @@ func (p *Planner) act(a Action) {
 }
 
 // wait requeues the current record for the next plan, regardless of what changes.
-func (p *Planner) wait() { p.waiting[p.subject] = struct{}{} }
+func (p *Planner) wait() { p.queue.add(p.subject) }
 
 // at requeues the current record at time t.
-func (p *Planner) at(t time.Time) { p.times.Set(replanTimer{t, p.subject}) }
+func (p *Planner) at(t time.Time) { p.queue.addAt(p.subject, t) }
 
 // Done records that an action of the last plan was applied.
 func (p *Planner) Done(a Action) {
@@ -154,7 +134,7 @@ func (p *Planner) Done(a Action) {
 // Failed records that actions of the last plan were not applied, and requeues their records.
 func (p *Planner) Failed(actions ...Action) {
 	for _, a := range actions {
-		p.waiting[a.subject] = struct{}{}
+		p.queue.add(a.subject)
 	}
 }
 

@@ -1,9 +1,7 @@
 package controller
 
 import (
-	"maps"
 	"slices"
-	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -25,60 +23,6 @@ func todoOf(records ...catalog.Ref) todo {
 	t := todo{records: map[string]map[string]struct{}{}, walked: map[string]*catalog.State{}}
 	for _, r := range records {
 		t.add(r.Kind, r.ID)
-	}
-	return t
-}
-
-// todo computes the records that the next plan covers and removes them from the waiting sets.
-func (p *Planner) todo(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) todo {
-	t := todoOf()
-	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]
-	// A clock step changes which records are due.
-	set := now.Round(0).Sub(p.now.Round(0)) - now.Sub(p.now)
-	if t.reset = p.last == nil || changes.All || settings || set.Abs() > time.Second; t.reset {
-		waiting := slices.Collect(maps.Keys(p.waiting))
-		clear(p.waiting)
-		p.times.Clear()
-		p.scrubQueue.Clear()
-		p.backlog = nil
-		if t.all = p.slice == 0 || st.Machines.Len()+st.Volumes.Len() <= p.slice; t.all {
-			return t
-		}
-		p.backlog, p.missing, changes = append(waiting, everything(st)...), nil, catalog.Changes{}
-	}
-	n := min(p.slice, len(p.backlog))
-	for _, r := range p.backlog[:n] {
-		t.add(r.Kind, r.ID)
-	}
-	if p.backlog = p.backlog[n:]; len(p.backlog) == 0 {
-		p.backlog = nil
-	}
-	for r := range changes.Refs { // use the previous state too, because a record that is no longer linked may have been waiting for this one
-		if was, is := p.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
-			continue // records waiting for capacity are planned every time
-		}
-		if r.Kind != catalog.KindLease { // for a lease the previous state is not needed: a record that left the server has changed itself
-			t.changed(p.last, r)
-		}
-		t.changed(st, r)
-	}
-	for id := range seen.Lost {
-		if _, before := p.missing[id]; !before {
-			t.server(st, id)
-		}
-	}
-	for id := range p.missing {
-		if _, still := seen.Lost[id]; !still {
-			t.server(st, id)
-		}
-	}
-	for r := range p.waiting {
-		t.add(r.Kind, r.ID)
-	}
-	clear(p.waiting)
-	for next, ok := p.times.Min(); ok && !next.at.After(now); next, ok = p.times.Min() {
-		p.times.PopMin()
-		t.add(next.record.Kind, next.record.ID)
 	}
 	return t
 }

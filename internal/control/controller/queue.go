@@ -1,0 +1,108 @@
+package controller
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/tidwall/btree"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// workQueue decides which records each plan covers. It contains no planning rules.
+type workQueue struct {
+	// last and lastTime are the state and the time of the previous plan, and missing holds the
+	// servers that were lost then.
+	last     *catalog.State
+	lastTime time.Time
+	missing  map[string]time.Time
+
+	// backlog holds the records that still await a full replan. Each plan takes at most q.slice
+	// records from the backlog, or all of them if q.slice is 0. Planning all of a large cluster
+	// takes seconds, which must not delay the failover of a lost server's machines.
+	backlog []catalog.Ref
+	slice   int
+
+	waiting map[catalog.Ref]struct{}
+	times   *btree.BTreeG[replanTimer]
+}
+
+// replanTimer is the time at which a record must be replanned.
+type replanTimer struct {
+	at     time.Time
+	record catalog.Ref
+}
+
+func (a replanTimer) before(b replanTimer) bool {
+	return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.record.Kind, b.record.Kind), cmp.Compare(a.record.ID, b.record.ID)) < 0
+}
+
+func newWorkQueue() *workQueue {
+	return &workQueue{waiting: map[catalog.Ref]struct{}{}, times: btree.NewBTreeG(replanTimer.before)}
+}
+
+// add queues a record for the next plan.
+func (q *workQueue) add(r catalog.Ref) { q.waiting[r] = struct{}{} }
+
+// addAt queues a record for the first plan at or after t.
+func (q *workQueue) addAt(r catalog.Ref, t time.Time) { q.times.Set(replanTimer{t, r}) }
+
+// advance records the inputs of a plan, so that the following call to next can compare with them.
+func (q *workQueue) advance(st *catalog.State, now time.Time, seen Observation) {
+	q.last, q.lastTime, q.missing = st, now, seen.Lost
+}
+
+// next computes the records that the next plan covers and removes them from the waiting sets.
+func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) todo {
+	t := todoOf()
+	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]
+	// A clock step changes which records are due.
+	set := now.Round(0).Sub(q.lastTime.Round(0)) - now.Sub(q.lastTime)
+	if t.reset = q.last == nil || changes.All || settings || set.Abs() > time.Second; t.reset {
+		waiting := slices.Collect(maps.Keys(q.waiting))
+		clear(q.waiting)
+		q.times.Clear()
+		q.backlog = nil
+		if t.all = q.slice == 0 || st.Machines.Len()+st.Volumes.Len() <= q.slice; t.all {
+			return t
+		}
+		q.backlog, q.missing, changes = append(waiting, everything(st)...), nil, catalog.Changes{}
+	}
+	n := min(q.slice, len(q.backlog))
+	for _, r := range q.backlog[:n] {
+		t.add(r.Kind, r.ID)
+	}
+	if q.backlog = q.backlog[n:]; len(q.backlog) == 0 {
+		q.backlog = nil
+	}
+	for r := range changes.Refs { // use the previous state too, because a record that is no longer linked may have been waiting for this one
+		if was, is := q.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
+			continue // records waiting for capacity are planned every time
+		}
+		if r.Kind != catalog.KindLease { // for a lease the previous state is not needed: a record that left the server has changed itself
+			t.changed(q.last, r)
+		}
+		t.changed(st, r)
+	}
+	for id := range seen.Lost {
+		if _, before := q.missing[id]; !before {
+			t.server(st, id)
+		}
+	}
+	for id := range q.missing {
+		if _, still := seen.Lost[id]; !still {
+			t.server(st, id)
+		}
+	}
+	for r := range q.waiting {
+		t.add(r.Kind, r.ID)
+	}
+	clear(q.waiting)
+	for next, ok := q.times.Min(); ok && !next.at.After(now); next, ok = q.times.Min() {
+		q.times.PopMin()
+		t.add(next.record.Kind, next.record.ID)
+	}
+	return t
+}
