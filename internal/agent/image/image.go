@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // imageStep is the next action for this server's copy of an image.
@@ -110,7 +111,7 @@ func (p *Pass) Plan() {
 	for id := range ids {
 		image := p.plan.State.Images.Get(id)
 		from := p.imageSources(image)
-		use := imageUse{read: placement.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun[id]}
+		use := imageUse{read: lineage.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun[id]}
 		step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
 		j := reconcile.Job{Step: step.String()}
 		switch step {

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	device "github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // replicaStep is the next action for a replica on this server.
@@ -133,7 +134,7 @@ func (p *Pass) observeBase(v *argonv1.Volume, r *argonv1.Replica) observedReplic
 	snapshot := record.Snapshot(parent, base.GetSnapshotId())
 	return observedReplica{
 		baseRecorded: snapshot != nil,
-		hasBase:      placement.HasParent(p.plan.State, v, rc.ServerID, record.DiskOf(r)),
+		hasBase:      lineage.HasParent(p.plan.State, v, rc.ServerID, record.DiskOf(r)),
 	}
 }
 

@@ -167,11 +167,8 @@ func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, 
 	if v.GetRemoving() {
 		return fmt.Sprintf("volume %s is being removed", name)
 	}
-	if !record.AnyInSync(v) {
-		return fmt.Sprintf("volume %s has no in-sync replica yet", name)
-	}
-	if home := driver.Home(v); home != "" && home != serverID {
-		return fmt.Sprintf("volume %s is local to server %s and can only be attached there", name, st.Servers.Get(home).GetMeta().GetName())
+	if why := driver.For(v).AttachBlocker(st, v, serverID); why != "" {
+		return why
 	}
 	a := v.GetAttachment()
 	if a == nil || overdue || a.GetServerId() == serverID || !placement.Alive(st, a.GetServerId()) {
@@ -199,7 +196,7 @@ func isPreemptible(st *catalog.State, v *argonv1.Volume) bool {
 
 // shouldMaintain reports whether this server should attach an unused volume because it was left
 // unclean or has work for a primary. Only one server maintains a volume: the server that has it
-// attached, or else the live server with the lowest-numbered in-sync replica. A maintenance
+// attached, or else the server that the volume's store chooses. A maintenance
 // attachment is kept at least until it is ready, because detaching earlier would discard its
 // progress.
 func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
@@ -222,7 +219,7 @@ func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen 
 	if a != nil && placement.Alive(st, a.GetServerId()) {
 		return false
 	}
-	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && maintenanceServer(st, v) == serverID
+	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && driver.For(v).MaintenanceServer(st, v) == serverID
 }
 
 // waitsAfterRestore reports whether an idle volume stays detached although it is unclean. After a
@@ -252,17 +249,6 @@ func hasWork(st *catalog.State, v *argonv1.Volume) bool {
 		return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
 	})
 	return behind || snapshotRequested || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v)
-}
-
-// maintenanceServer returns the server that maintains a detached volume, or "" if none can.
-func maintenanceServer(st *catalog.State, v *argonv1.Volume) string {
-	var best *argonv1.Replica
-	for _, r := range v.GetReplicas() {
-		if record.InSync(r) && placement.Alive(st, r.GetServerId()) && (best == nil || r.GetId() < best.GetId()) {
-			best = r
-		}
-	}
-	return best.GetServerId()
 }
 
 // inUse reports whether the volume is a disk of a machine that is assigned to a server.

@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/snapshot"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file implements `argon volume show`.
@@ -113,10 +114,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 	type view = *argonv1.VolumeView
 	return []output.Column[view]{
 		{Name: "store", Value: func(v view) output.Cell {
-			if v.GetVolume().GetStore() == argonv1.VolumeStore_VOLUME_STORE_LOCAL {
-				return output.Plain("local: no snapshots; the volume and its workload are tied to one server and are lost with it")
-			}
-			return output.Plain("mirror")
+			return output.Plain(driver.For(v.GetVolume()).Description().Summary)
 		}},
 		{Name: "class", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetStorage().GetClass()) }},
 		{Name: "only on", Value: func(v view) output.Cell {

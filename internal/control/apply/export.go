@@ -115,7 +115,7 @@ func (p *State) exportVolume(request proto.Message) {
 	out := request.(*argonv1.CreateVolumeRequest)
 	v := p.volumes[out.GetName()]
 	out.Image = p.imageName(v)
-	if !driver.Of(v).Replication {
+	if driver.Of(v).Local {
 		out.On = p.names["server "+driver.Home(v)]
 	}
 }

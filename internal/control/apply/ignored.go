@@ -66,7 +66,7 @@ func (p *State) machineCreationFields(have, want *argonv1.CreateMachineRequest) 
 	addIf(&f.different, "storage", otherStorage(disk, want.GetStorage()))
 	for _, mount := range want.GetVolumes() {
 		v := p.volumes[mount.GetName()]
-		addIf(&f.different, "volumes.local", mount.GetLocal() && driver.Of(v).Replication)
+		addIf(&f.different, "volumes.local", mount.GetLocal() && !driver.Of(v).Local)
 		addIf(&f.different, "volumes.storage", otherStorage(v, mount.GetStorage()))
 		addIf(&f.unknown, "volumes.fileSystem", mount.GetFileSystem() != "")
 	}

@@ -102,23 +102,20 @@ func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.
 		proto.Merge(storage, v.GetStorage())
 		v.Storage = storage
 	}
-	replicas := placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}
-	if want.GetLocal() {
-		replicas.Never = p.excludedServers(g, place)
+	choose := func() ([]string, error) {
+		replicas := placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}
+		if want.GetLocal() {
+			replicas.Never = p.excludedServers(g, place)
+		}
+		servers, err := p.ledger.PlaceReplicas(replicas)
+		if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // sharing a server is better than having no volume
+			replicas.Never = nil
+			return p.ledger.PlaceReplicas(replicas)
+		}
+		return servers, err
 	}
-	servers, err := p.ledger.PlaceReplicas(replicas)
-	if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // sharing a server is better than having no volume
-		replicas.Never = nil
-		servers, err = p.ledger.PlaceReplicas(replicas)
-	}
-	if len(servers) == 0 {
+	if err := p.driverOf(v).Place(v, choose, p.now); err != nil {
 		return nil, err
-	}
-	for _, id := range servers {
-		v.Replicas = append(v.Replicas, &argonv1.Replica{
-			Id: v.NextReplicaId, ServerId: id, State: argonv1.ReplicaState_REPLICA_STATE_CREATING, Since: timestamppb.New(p.now),
-		})
-		v.NextReplicaId++
 	}
 	p.ledger.PutVolume(v)
 	return v, nil

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
 	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file rebalances machines and replicas across servers. Package balance decides which moves
@@ -114,7 +115,7 @@ func (p *Planner) move(m balance.Move) {
 	p.putMachine(m.Machine, next, message, record.MachineEvent(next, argonv1.Severity_SEVERITY_INFO, "machine-moving", message))
 }
 
-// moveReplica adds a replica to replace old. Once the new replica is in sync, dropSurplus removes
+// moveReplica adds a replica to replace old. Once the new replica is in sync, the store removes
 // the old one. If disk is empty, the server chooses the disk. why completes the event message with
 // the reason for leaving the old location, such as "has higher usage".
 func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
@@ -122,7 +123,7 @@ func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID,
 	for _, r := range next.GetReplicas() {
 		r.Moving = r.GetId() == old.GetId()
 	}
-	id, from := p.addReplica(next, serverID), p.name(old.GetServerId())
+	id, from := driver.AddReplica(next, serverID, p.now), p.name(old.GetServerId())
 	if disk != "" {
 		next.Replicas[len(next.Replicas)-1].Disk, from = disk, "disk "+record.DiskOf(old)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // TestDisksComeAndGo changes disks, disk classes and server labels at random. The volume must
@@ -131,7 +132,7 @@ func TestParentLeavesWithItsClone(t *testing.T) {
 			}
 		}
 		v := f.Volumes.Get("parent")
-		if by := placement.HeldBy(f.Relink(), v, v.GetReplicas()[1]); !slices.Equal(show(v), want) || len(by) != held {
+		if by := lineage.HeldBy(f.Relink(), v, v.GetReplicas()[1]); !slices.Equal(show(v), want) || len(by) != held {
 			t.Errorf("replicas %v, held by %d clones; want %v and %d", show(v), len(by), want, held)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file moves machines off drained servers. The agents perform the move; the planner only
@@ -36,17 +37,10 @@ func drainReason(s *argonv1.Server) string {
 	return "no longer has the compute role"
 }
 
-// badDisk reports whether a replica is on an unusable disk.
-func (p *Planner) badDisk(r *argonv1.Replica) bool {
-	return record.OnBadDisk(p.st.Servers.Get(r.GetServerId()), r)
-}
-
 // evacuated reports whether replicas must leave a server, because it is being evacuated or lacks
 // the store role.
-func (p *Planner) evacuated(serverID string) bool { return evacuated(p.st.Servers.Get(serverID)) }
-
-func evacuated(s *argonv1.Server) bool {
-	return s.GetDrain().GetEvacuate() || record.LacksRole(s, record.RoleStore)
+func (p *Planner) evacuated(serverID string) bool {
+	return driver.Evacuated(p.st.Servers.Get(serverID))
 }
 
 // beginMove starts moving a machine if another server can take it and the limit on concurrent moves

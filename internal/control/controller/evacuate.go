@@ -6,11 +6,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file moves replicas off an evacuated server or disk, a few at a time, under the same
+// This file throttles the moves of replicas off an evacuated server or disk, under the same
 // per-server and per-link limits as other moves. Restoring a volume's missing replicas is never
 // throttled by these limits.
 
@@ -24,37 +24,16 @@ type evacuation struct {
 	held map[string]bool
 }
 
-// evacuationSource returns the server being evacuated if a volume needs new replicas only because
-// of an evacuation, and "" otherwise. given lists the existing replicas that do not count towards
-// the desired number, and missing is the number of new replicas needed.
-func (p *Planner) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
-	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
-		return !p.mustEvacuate(v, r) || !record.InSync(r) || !p.working(r)
-	}) {
-		return ""
-	}
-	return given[0].GetServerId()
-}
-
-// mustEvacuate reports whether a replica must leave its server or its disk.
-func (p *Planner) mustEvacuate(v *argonv1.Volume, r *argonv1.Replica) bool {
-	s := p.st.Servers.Get(r.GetServerId())
-	return evacuated(s) || record.Misplaced(s, v, r)
-}
-
-// working reports whether a replica's server is alive and its disk is usable.
-func (p *Planner) working(r *argonv1.Replica) bool {
-	return placement.Alive(p.st, r.GetServerId()) && !p.badDisk(r)
-}
-
-// evacuationThrottled reports whether this plan may start no more replica moves from a server.
-func (p *Planner) evacuationThrottled(from string) bool {
+// Throttled reports whether this plan may start no more replica moves from a server.
+func (s scheduler) Throttled(from string) bool {
+	p := s.p
 	return p.evacuation.state == p.st && p.evacuation.held[from]
 }
 
-// reserveCopy reports whether a volume may be copied to the given servers now, and if so counts the
-// copies against the limits. from is the result of evacuationSource.
-func (p *Planner) reserveCopy(v *argonv1.Volume, from string, to []string) bool {
+// ReserveCopy reports whether a volume may be copied to the given servers now, and if so counts the
+// copies against the limits. from is the server being evacuated, or "" if the copies are not limited.
+func (s scheduler) ReserveCopy(v *argonv1.Volume, from string, to []string) bool {
+	p := s.p
 	if from == "" {
 		return true
 	}
@@ -79,11 +58,8 @@ func (p *Planner) reserveCopy(v *argonv1.Volume, from string, to []string) bool 
 func (p *Planner) copying() *balance.Traffic {
 	traffic := balance.NewTraffic(p.st)
 	for _, v := range slices.AppendSeq(slices.Collect(p.st.VolumesMoving()), p.st.VolumesUnsettled()) {
-		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && (r.GetMoving() || p.mustEvacuate(v, r)) })
-		for _, r := range v.GetReplicas() {
-			if i >= 0 && !record.InSync(r) && !record.BeingRemoved(r) && p.working(r) && !p.mustEvacuate(v, r) {
-				traffic.Add(balance.Move{Volume: v, From: v.GetReplicas()[i].GetServerId(), To: r.GetServerId()})
-			}
+		for from, to := range driver.ReplacementCopies(p.st, v) {
+			traffic.Add(balance.Move{Volume: v, From: from, To: to})
 		}
 	}
 	return traffic

@@ -14,6 +14,8 @@ import (
 )
 
 const (
+	creating   = argonv1.ReplicaState_REPLICA_STATE_CREATING
+	removing   = argonv1.ReplicaState_REPLICA_STATE_REMOVING
 	inSync     = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	outOfSync  = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 	forSuspend = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND

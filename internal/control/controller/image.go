@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // ImageCopies is the default number of servers that keep an image: enough to survive the loss of one.
@@ -29,7 +30,7 @@ func (p *Planner) image(i *argonv1.Image) {
 		if gone || !leaves && !c.GetMoving() {
 			return gone
 		}
-		if placement.ImageInUse(p.st, i.GetMeta().GetId(), c.GetServerId()) {
+		if lineage.ImageInUse(p.st, i.GetMeta().GetId(), c.GetServerId()) {
 			if c.Moving = false; leaves {
 				p.wait() // replan until no replica on that server reads from the copy
 			}
@@ -48,7 +49,7 @@ func (p *Planner) image(i *argonv1.Image) {
 		// until more join.
 		found, _ := p.ledger.PlaceReplicas(placement.Replicas{
 			Image: true, Count: missing, NeedBytes: i.GetSizeBytes(), SizeBytes: i.GetSizeBytes(), Stay: stay, Never: never,
-			Near: placement.ImageUsers(p.st, i.GetMeta().GetId()),
+			Near: lineage.ImageUsers(p.st, i.GetMeta().GetId()),
 		})
 		if len(found) < missing {
 			p.wait()
@@ -81,7 +82,7 @@ func (p *Planner) readyCopies(i *argonv1.Image) (n int) {
 // removeImage deletes an image's record once no volume needs the image. The servers then delete
 // their copies.
 func (p *Planner) removeImage(i *argonv1.Image) {
-	if len(placement.OnImage(p.st, i.GetMeta().GetId())) > 0 {
+	if len(lineage.OnImage(p.st, i.GetMeta().GetId())) > 0 {
 		return
 	}
 	p.ledger.DeleteImage(i)

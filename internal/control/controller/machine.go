@@ -2,7 +2,6 @@ package controller
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -11,7 +10,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
@@ -176,47 +174,14 @@ func (p *Planner) endMigration(m *argonv1.Machine, why string) {
 func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := p.st.Volumes.Get(id)
-		if p.beingCreated(v) {
-			return fmt.Sprintf("volume %s is still being created", v.GetMeta().GetName())
-		}
-		set := record.InSyncSet(v)
-		var away []string
-		for _, r := range set {
-			if !placement.Alive(p.st, r.GetServerId()) {
-				away = append(away, p.name(r.GetServerId()))
-			}
-		}
-		name := v.GetMeta().GetName()
-		switch {
-		case v == nil:
+		if v == nil {
 			return fmt.Sprintf("volume %s no longer exists", id)
-		case v.GetRemoving():
-			return fmt.Sprintf("volume %s is being removed", name)
-		case len(set) == 0 && v.GetEpoch() == 0:
-			return fmt.Sprintf("volume %s is still being created", name)
-		case len(set) == 0:
-			return fmt.Sprintf("volume %s has no in-sync replica: see `argon volume show %s`", name, name)
-		case len(away) == len(set):
-			return fmt.Sprintf("volume %s is in sync only on %s, which is down: start that server", name, strings.Join(away, ", "))
+		}
+		if why := p.driverOf(v).StartBlocker(p.st, v); why != "" {
+			return why
 		}
 	}
 	return ""
-}
-
-// beingCreated reports whether a never-attached volume is still waiting for a replica on a live
-// server that already has the volume's base. Such a replica is worth waiting for: it is created
-// quickly, and if the volume were attached first, it would lack that replica for longer. A replica
-// whose server is still fetching the image is not waited for, as long as another replica is in
-// sync.
-func (p *Planner) beingCreated(v *argonv1.Volume) bool {
-	if v.GetEpoch() != 0 {
-		return false
-	}
-	from := placement.BaseServers(p.st, v)
-	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-		atHand := v.GetBase() == nil || slices.Contains(from, r.GetServerId())
-		return record.BeingCreated(r) && placement.Alive(p.st, r.GetServerId()) && atHand
-	})
 }
 
 // putMachine plans the change from old to next, if they differ. The events are emitted only with

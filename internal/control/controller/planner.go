@@ -7,8 +7,10 @@ import (
 
 	"github.com/tidwall/btree"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Planner incrementally computes the changes that the leader should make to the catalog. It
@@ -42,6 +44,9 @@ type Planner struct {
 	// reportedLost holds the servers for which a server-lost event has been emitted.
 	reportedLost map[string]bool
 
+	// driverOf returns the driver of a volume's store.
+	driverOf func(*argonv1.Volume) driver.Driver
+
 	balancer   balancer
 	evacuation evacuation
 
@@ -51,7 +56,7 @@ type Planner struct {
 
 // NewPlanner returns a Planner whose first plan covers the whole catalog.
 func NewPlanner() *Planner {
-	return &Planner{reportedLost: map[string]bool{}, queue: newWorkQueue()}
+	return &Planner{driverOf: driver.For, reportedLost: map[string]bool{}, queue: newWorkQueue()}
 }
 
 // Plan returns the actions to take now. changes lists the changes since the state of the previous
@@ -68,7 +73,7 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 		p.ledger.Follow(p.st, maps.Keys(placement.Touched(p.queue.last, st, changes)))
 	}
 	p.queue.advance(st, now, seen)
-	p.scrubbing = scrubbing(st)
+	p.scrubbing = p.anyScrubReady(st)
 	each(p, todo, catalog.KindServer, &st.Servers, p.server)
 	each(p, todo, catalog.KindApp, &st.Apps, p.app)
 	each(p, todo, catalog.KindMachine, &st.Machines, p.machine)
@@ -138,10 +143,10 @@ func (p *Planner) Failed(actions ...Action) {
 	}
 }
 
-// scrubbing reports whether a scrub is in progress or ready to start.
-func scrubbing(st *catalog.State) bool {
+// anyScrubReady reports whether a scrub is in progress or ready to start.
+func (p *Planner) anyScrubReady(st *catalog.State) bool {
 	for v := range st.VolumesToScrub() {
-		if scrubbable(st, v) {
+		if scrubbable(p.driverOf(v), st, v) {
 			return true
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"iter"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -25,18 +24,6 @@ func OldestServer(st *catalog.State) *argonv1.Server {
 		return s
 	}
 	return nil
-}
-
-// SummarizeNames formats the kind and up to three names for use in a message.
-func SummarizeNames(kind string, names []string) string {
-	const few = 3
-	if len(names) > 1 {
-		kind += "s"
-	}
-	if len(names) > few {
-		names = append(names[:few:few], "...")
-	}
-	return kind + " " + strings.Join(names, ", ")
 }
 
 // IsKnownEnum reports whether this binary knows the enum value.

@@ -3,12 +3,12 @@ package placement
 import (
 	"iter"
 	"math"
-	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // This file chooses among the disks of one server. The leader chooses the server, and the server
@@ -69,7 +69,7 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 	least := math.Inf(1)
 	for _, disk := range d.server.GetDisks() {
 		it, takes := record.DiskName(disk), record.AcceptsReplicas(disk, v.GetStorage())
-		if (takes || record.DiskHealthy(disk) && record.OnlyInParent(v)) && HasParent(d.st, v, d.server.GetMeta().GetId(), it) {
+		if (takes || record.DiskHealthy(disk) && record.OnlyInParent(v)) && lineage.HasParent(d.st, v, d.server.GetMeta().GetId(), it) {
 			return it
 		}
 		if load := d.load(it, v); takes && load < least {
@@ -91,15 +91,6 @@ func (d *Disks) load(name string, v *argonv1.Volume) float64 {
 // fill returns the fraction of a disk that would be in use after adding more bytes.
 func fill(u *argonv1.DiskUsage, more uint64) float64 {
 	return float64(saturatingSub(u.GetTotalBytes(), u.GetFreeBytes())+more) / float64(max(1, u.GetTotalBytes()))
-}
-
-// HasParent reports whether a disk has the snapshot that a volume was cloned from.
-func HasParent(st *catalog.State, v *argonv1.Volume, serverID, disk string) bool {
-	parent := st.Volumes.Get(v.GetBase().GetVolumeId())
-	have := record.Snapshot(parent, v.GetBase().GetSnapshotId()).GetReplicaIds()
-	return slices.ContainsFunc(parent.GetReplicas(), func(r *argonv1.Replica) bool {
-		return r.GetServerId() == serverID && record.DiskOf(r) == disk && !record.BeingRemoved(r) && slices.Contains(have, r.GetId())
-	})
 }
 
 // diskImbalanceThreshold is the tolerated difference in used fraction between two disks of the same
@@ -127,7 +118,7 @@ func NextDiskMove(st *catalog.State, serverID string) (best DiskMove, known bool
 			return DiskMove{}, false
 		}
 		from, bytes := record.DiskUsage(usage, record.DiskOf(r)), measured.GetUsedBytes()
-		if bytes < minReplicaBytes || !driver.Of(v).DataDisks || v.GetBase().GetVolumeId() != "" || ParentNeeded(st, v.GetMeta().GetId(), r) {
+		if bytes < minReplicaBytes || !driver.Of(v).DataDisks || v.GetBase().GetVolumeId() != "" || lineage.ParentNeeded(st, v.GetMeta().GetId(), r) {
 			continue
 		}
 		for _, d := range s.GetDisks() {

@@ -7,6 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 const (
@@ -316,7 +317,7 @@ func TestPlaceReplicas(t *testing.T) {
 				f.Images.Put("i", &argonv1.Image{SizeBytes: gib, Copies: []*argonv1.ImageCopy{
 					{ServerId: "b", Ready: true}, {ServerId: "c", Ready: true}, {ServerId: "a"},
 				}})
-				return Replicas{Count: 2, NeedBytes: gib, Near: BaseServers(f.now(), &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}})}
+				return Replicas{Count: 2, NeedBytes: gib, Near: lineage.BaseServers(f.now(), &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}})}
 			},
 			want: []string{"b", "d"},
 		},

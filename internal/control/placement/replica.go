@@ -14,6 +14,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // Replicas is a request to place replicas of one volume.
@@ -49,7 +50,7 @@ type Replicas struct {
 func AdditionalReplicas(st *catalog.State, v *argonv1.Volume, count int) Replicas {
 	want := Replicas{
 		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetDesiredSizeBytes()),
-		Near: BaseServers(st, v), Coming: PendingBaseServers(st, v), Storage: v.GetStorage(),
+		Near: lineage.BaseServers(st, v), Coming: lineage.PendingBaseServers(st, v), Storage: v.GetStorage(),
 	}
 	for _, r := range v.GetReplicas() {
 		if id := r.GetServerId(); record.Misplaced(st.Servers.Get(id), v, r) {

@@ -1,19 +1,115 @@
-// Package driver describes the volume stores to the rest of Argon: the capabilities of each store
-// and the placement rules that follow from them. Callers ask for a capability and never compare a
-// store's name.
+// Package driver is the control-plane side of the volume stores. A store's Driver declares its
+// capabilities, places its volumes, maintains their snapshots and reports their health. Callers ask
+// the driver and never compare a store's name.
 //
-// The descriptions are functions of catalog records, so the control plane can use them without
-// opening a store. The data path does not belong here: see volume.Store and its implementations.
+// Drivers are pure functions of catalog records, so the control plane can use them without opening
+// a store. The data path does not belong here: see volume.Store and its implementations.
 package driver
 
-import argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+import (
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// Driver makes the decisions that depend on how a store keeps its data. It has no state, performs
+// no I/O and never modifies the records of a catalog.State.
+type Driver interface {
+	Capabilities() Capabilities
+	Description() Description
+	Placement
+	Monitor
+}
+
+// Placement decides where a volume's data and snapshots are kept. Methods that change the volume
+// are given a copy of its record, which the caller commits together with the returned events.
+type Placement interface {
+	// Place completes the record of a new volume. A store that keeps replicas on servers calls
+	// choose, which returns up to the desired number of servers, and an error if there are fewer.
+	// Any other store sets the desired number of replicas to zero.
+	Place(v *argonv1.Volume, choose func() (serverIDs []string, err error), now time.Time) error
+	// Settled reports whether planning would clearly not change a volume that has no snapshots. It
+	// must be cheap, and must not modify v.
+	Settled(p Pass, v *argonv1.Volume) bool
+	// PlanPlacement repairs or moves the volume's data.
+	PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event
+	// PlanSnapshots drops the snapshots and the base that are lost or no longer needed.
+	PlanSnapshots(p Pass, v *argonv1.Volume) []*argonv1.Event
+	// PlanRemoval requests the deletion of a detached volume's data, and reports whether the data
+	// is gone, so that the record can be deleted.
+	PlanRemoval(p Pass, v *argonv1.Volume) (done bool)
+	// MaintenanceServer returns the ID of the server that attaches an unused volume for work such
+	// as a snapshot, or "" if no server can.
+	MaintenanceServer(st *catalog.State, v *argonv1.Volume) string
+}
+
+// Monitor reports the health and availability of a volume.
+type Monitor interface {
+	// Health returns the volume's health and advice on what to do about it.
+	Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string)
+	// Warnings lists risks that Health does not report, for the cluster's status.
+	Warnings(st *catalog.State, v *argonv1.Volume) []string
+	// Created reports whether the creation of the volume has got as far as it can for now.
+	Created(st *catalog.State, v *argonv1.Volume) bool
+	// CreationWarnings lists what a new volume still lacks.
+	CreationWarnings(st *catalog.State, v *argonv1.Volume) []string
+	// Unavailable returns why no server can serve the volume now, or "" if one can. The text
+	// follows the volume's name in a sentence.
+	Unavailable(st *catalog.State, v *argonv1.Volume) string
+	// StartBlocker returns why a workload that uses the volume must not be assigned to a server
+	// yet, or "" if it may be.
+	StartBlocker(st *catalog.State, v *argonv1.Volume) string
+	// AttachBlocker returns why the store does not let a server attach the volume, or "" if it
+	// does. The caller checks for other attachments.
+	AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID string) string
+}
+
+// Pass holds the inputs of one planning pass of the controller.
+type Pass struct {
+	// State already reflects the earlier actions of the pass.
+	State *catalog.State
+	Now   time.Time
+	Scheduler
+}
+
+// Scheduler is the controller's service to a driver: server capacity and copy limits, which all
+// volumes and images share, and replanning.
+type Scheduler interface {
+	// LostPastGrace reports whether a server was removed, or has been lost for longer than the
+	// grace period. If that period is running, the volume is replanned when it ends.
+	LostPastGrace(serverID string) bool
+	// Wait has the volume replanned in the next pass.
+	Wait()
+	// ChooseServers returns up to count servers for new replicas of v. stay lists the servers whose
+	// replicas remain.
+	ChooseServers(v *argonv1.Volume, count int, stay []string) []string
+	// Throttled reports whether this pass may start no more copies from an evacuated server.
+	Throttled(from string) bool
+	// ReserveCopy reports whether v may be copied from an evacuated server to the given servers
+	// now, and if so counts the copies against the limits. If from is "", no limit applies.
+	ReserveCopy(v *argonv1.Volume, from string, to []string) bool
+}
+
+// Description holds the texts that describe a store to users.
+type Description struct {
+	// Name is the value of the --store flag.
+	Name string
+	// Summary is the one-line description in a volume's details.
+	Summary string
+	// Limits completes "is a NAME volume, which" in the error for an unsupported operation.
+	Limits string
+}
 
 // Capabilities are the features that a store offers for its volumes.
 type Capabilities struct {
-	// Replication means that a volume has replicas that can be added, replaced and moved between
-	// servers, and that any server can attach it. Without it, a volume has one replica, which stays
-	// on the server that created it.
+	// Replication means that a volume has replicas on the cluster's servers that can be added,
+	// replaced and moved.
 	Replication bool
+	// Local means that a volume has one replica, which stays on the server that created it. Only
+	// that server can attach the volume. A store that is neither replicated nor local keeps no
+	// replicas on the servers.
+	Local bool
 	// Snapshots means that a volume can have snapshots, and so be part of a checkpoint.
 	Snapshots bool
 	// Clones means that a new volume can start from an image or from a snapshot.
@@ -31,38 +127,46 @@ type Capabilities struct {
 // Default is the store of a volume whose record does not specify one.
 const Default = argonv1.VolumeStore_VOLUME_STORE_MIRROR
 
-// Lookup returns the capabilities of a store and reports whether the store is known. A new store is
+// DefaultLocal is the store of a workload's volume that is requested as local.
+const DefaultLocal = argonv1.VolumeStore_VOLUME_STORE_LOCAL
+
+// Lookup returns the driver of a store, or nil and false if the store is unknown. A new store is
 // registered by adding a case here.
-func Lookup(store argonv1.VolumeStore) (Capabilities, bool) {
+func Lookup(store argonv1.VolumeStore) (Driver, bool) {
 	switch store {
 	case argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED:
 		return Lookup(Default)
 	case argonv1.VolumeStore_VOLUME_STORE_MIRROR:
-		return Capabilities{
-			Replication: true, Snapshots: true, Clones: true, Scrub: true, DataDisks: true, Generations: true, MasksErrors: true,
-		}, true
+		return replicaStore{}, true
 	case argonv1.VolumeStore_VOLUME_STORE_LOCAL:
-		return Capabilities{}, true
+		return replicaStore{local: true}, true
 	}
-	return Capabilities{}, false
+	return nil, false
 }
 
-// ForStore returns the capabilities of a store. An unknown store is treated like the default store,
-// so its volumes still count in drain and shutdown checks.
-func ForStore(store argonv1.VolumeStore) Capabilities {
-	c, ok := Lookup(store)
+// lookupOrDefault treats an unknown store like the default store, so that its volumes still count
+// in drain and shutdown checks.
+func lookupOrDefault(store argonv1.VolumeStore) Driver {
+	d, ok := Lookup(store)
 	if !ok {
-		c, _ = Lookup(Default)
+		d, _ = Lookup(Default)
 	}
-	return c
+	return d
 }
+
+// For returns the driver of a volume's store. A nil volume and a volume of an unknown store get the
+// driver of the default store.
+func For(v *argonv1.Volume) Driver { return lookupOrDefault(v.GetStore()) }
+
+// ForStore returns the capabilities of a store. An unknown store has those of the default store.
+func ForStore(store argonv1.VolumeStore) Capabilities { return lookupOrDefault(store).Capabilities() }
 
 // Of returns the capabilities of a volume's store. A nil volume has those of the default store.
 func Of(v *argonv1.Volume) Capabilities { return ForStore(v.GetStore()) }
 
 // Home returns the ID of the only server that can attach a volume, or "" if any server can.
 func Home(v *argonv1.Volume) (serverID string) {
-	if !Of(v).Replication && len(v.GetReplicas()) > 0 {
+	if Of(v).Local && len(v.GetReplicas()) > 0 {
 		return v.GetReplicas()[0].GetServerId()
 	}
 	return ""

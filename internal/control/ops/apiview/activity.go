@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // activity describes the operations in progress on a volume, one per line, with their progress and
@@ -57,8 +58,8 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 		if !record.Taken(s) {
 			addLine("snapshot %s: being taken", s.GetName())
 		}
-		if clones := placement.Clones(st, v.GetMeta().GetId(), s.GetId()); s.GetRemoving() && len(clones) > 0 {
-			addLine("snapshot %s: removed once %s flattened", s.GetName(), DescribeClones(clones))
+		if clones := lineage.Clones(st, v.GetMeta().GetId(), s.GetId()); s.GetRemoving() && len(clones) > 0 {
+			addLine("snapshot %s: removed once %s flattened", s.GetName(), lineage.DescribeClones(clones))
 		}
 	}
 	return append(lines, flattening(st, v)...)

@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -225,19 +226,19 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 		}
 	}
 	if len(lost) > 0 {
-		costs = append(costs, "permanently lost, because no other replica is in sync: "+ops.SummarizeNames("volume", lost))
+		costs = append(costs, "permanently lost, because no other replica is in sync: "+describe.Names("volume", lost))
 	}
 	if images := SoleImageCopies(st, id); len(images) > 0 {
-		costs = append(costs, "permanently lost, because no other server has a copy: "+ops.SummarizeNames("image", images))
+		costs = append(costs, "permanently lost, because no other server has a copy: "+describe.Names("image", images))
 	}
 	if len(tied) > 0 {
-		costs = append(costs, "cannot be restarted, because local disks are lost: "+ops.SummarizeNames("machine", tied))
+		costs = append(costs, "cannot be restarted, because local disks are lost: "+describe.Names("machine", tied))
 	}
 	if len(moved) > 0 {
-		costs = append(costs, "restarted on another server, if the disks are still available: "+ops.SummarizeNames("machine", moved))
+		costs = append(costs, "restarted on another server, if the disks are still available: "+describe.Names("machine", moved))
 	}
 	if len(fewer) > 0 {
-		costs = append(costs, "rebuilt from the other replicas: "+ops.SummarizeNames("volume", fewer))
+		costs = append(costs, "rebuilt from the other replicas: "+describe.Names("volume", fewer))
 	}
 	return costs
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // This file contains the pure functions that convert records to API views.
@@ -23,7 +24,9 @@ import (
 const (
 	creating  = argonv1.ReplicaState_REPLICA_STATE_CREATING
 	outOfSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
-	removing  = argonv1.ReplicaState_REPLICA_STATE_REMOVING
+
+	degraded    = argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED
+	unavailable = argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE
 )
 
 func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
@@ -107,7 +110,7 @@ func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
 	health, advice := VolumeHealth(st, v)
 	view := &argonv1.VolumeView{
 		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice,
-		Activity: activity(st, v), Base: baseName(st, v.GetBase()), Clones: ops.NamesOf(placement.Clones(st, v.GetMeta().GetId(), 0)),
+		Activity: activity(st, v), Base: baseName(st, v.GetBase()), Clones: ops.NamesOf(lineage.Clones(st, v.GetMeta().GetId(), 0)),
 	}
 	for _, r := range v.GetReplicas() {
 		if u := placement.ReplicaUsage(st, v, r); u != nil {
@@ -117,112 +120,9 @@ func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
 	return view
 }
 
-// These are the health states of a volume.
-const (
-	healthy      = argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
-	degraded     = argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED
-	unavailable  = argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE
-	beingCreated = argonv1.VolumeHealth_VOLUME_HEALTH_CREATING
-	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
-)
-
-// VolumeHealth returns a volume's health and advice on what to do about it.
+// VolumeHealth returns a volume's health and advice on what to do about it, as its store reports them.
 func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string) {
-	var set int
-	var good, away, bad, gone, behind, making []string
-	for _, r := range v.GetReplicas() {
-		server := ops.ServerName(st, r.GetServerId())
-		up := placement.Alive(st, r.GetServerId())
-		switch r.GetState() {
-		case argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
-			set++
-			switch {
-			case !up:
-				away = append(away, server)
-			case record.OnBadDisk(st.Servers.Get(r.GetServerId()), r):
-				bad = append(bad, server)
-			case !slices.Contains(good, server): // two replicas on one server fail together
-				good = append(good, server)
-			}
-		case creating:
-			making = append(making, server)
-		case outOfSync:
-			if up {
-				behind = append(behind, server)
-			} else {
-				gone = append(gone, server)
-			}
-		}
-	}
-	name, wanted, alive := v.GetMeta().GetName(), int(v.GetDesiredReplicas()), len(good)
-	switch {
-	case v.GetRemoving():
-		return beingRemoved, removalAdvice(st, v)
-	case LostLocalVolumeAdvice(st, v) != "":
-		return unavailable, LostLocalVolumeAdvice(st, v)
-	case set == 0 && v.GetEpoch() == 0:
-		return beingCreated, creatingAdvice(st, v, making)
-	case set == 0:
-		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one and loses the writes that it missed", name)
-	case alive == 0 && len(bad) > 0:
-		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
-	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
-		return unavailable, "in sync only on a server that was removed: add its disk to another server with `argon disk add`, or remove the volume"
-	case alive == 0:
-		return unavailable, fmt.Sprintf("in sync only on %s, which is down: start that server", strings.Join(away, ", "))
-	case alive >= wanted:
-		return healthy, cmp.Or(scrubAdvice(v), placeAdvice(st, v))
-	case len(bad) > 0 && len(behind)+len(making) == 0:
-		return degraded, fmt.Sprintf("repair the disk of %s, or add a server for a new replica", strings.Join(bad, ", "))
-	case len(away) > 0:
-		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(away, ", "))
-	case len(behind)+len(making) > 0:
-		return degraded, fmt.Sprintf("being copied to %s: wait", strings.Join(slices.Concat(behind, making), ", "))
-	case len(gone) > 0:
-		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(gone, ", "))
-	}
-	return degraded, fmt.Sprintf("%d of %d replicas: add servers with free disk", set, wanted)
-}
-
-// LostLocalVolumeAdvice returns advice for a local volume whose server has been removed, or "" if
-// the server still exists.
-func LostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) string {
-	if driver.Of(v).Replication || st.Servers.Has(driver.Home(v)) {
-		return ""
-	}
-	return fmt.Sprintf("its server has left the cluster, and no other server has its data: remove it with `argon volume rm %s`", v.GetMeta().GetName())
-}
-
-func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) string {
-	if id := v.GetBase().GetImageId(); id != "" && st.Images.Get(id) == nil {
-		return fmt.Sprintf("its image no longer exists: remove it with `argon volume rm %s`", v.GetMeta().GetName())
-	}
-	if len(making) == 0 {
-		return "no server has enough free space: add servers with free disk"
-	}
-	return "being created on " + strings.Join(making, ", ")
-}
-
-// scrubAdvice reports mismatches that the last scrub could not resolve and that need an operator.
-func scrubAdvice(v *argonv1.Volume) string {
-	if n := v.GetScrub().GetUnresolved(); n > 0 {
-		return fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct: see `argon events --kind volume` for the locations, then check the data, roll the volume back, or delete the snapshot",
-			english.Plural(int(n), "region", ""))
-	}
-	return ""
-}
-
-func removalAdvice(st *catalog.State, v *argonv1.Volume) string {
-	var wait []string
-	for _, r := range v.GetReplicas() {
-		if !placement.Alive(st, r.GetServerId()) {
-			wait = append(wait, ops.ServerName(st, r.GetServerId()))
-		}
-	}
-	if len(wait) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("removal completes once %s is back, or is removed with `argon server rm`", strings.Join(wait, ", "))
+	return driver.For(v).Health(st, v)
 }
 
 // CatalogWarnings warns that the catalog is full or is filling up.
@@ -311,13 +211,11 @@ func Warnings(st *catalog.State) []string {
 		w = append(w, "only one server can run machines: they cannot fail over if it is lost")
 	}
 	for _, v := range ops.SortedRecords(&st.Volumes) {
-		name := v.GetMeta().GetName()
-		if health, advice := VolumeHealth(st, v); health == degraded || health == unavailable {
-			w = append(w, fmt.Sprintf("volume %s is %s: %s", name, record.FormatEnum(health), advice))
-		} else if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && driver.Of(v).Replication {
-			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s if that server fails", name, ops.ServerName(st, onlyServer(v))))
+		store := driver.For(v)
+		if health, advice := store.Health(st, v); health == degraded || health == unavailable {
+			w = append(w, fmt.Sprintf("volume %s is %s: %s", v.GetMeta().GetName(), record.FormatEnum(health), advice))
 		}
-		w = append(w, placeWarnings(st, v)...)
+		w = append(w, store.Warnings(st, v)...)
 	}
 	for _, m := range ops.SortedRecords(&st.Machines) {
 		for _, c := range closedPorts(st, m) {
@@ -357,13 +255,6 @@ func closedPorts(st *catalog.State, m *argonv1.Machine) []string {
 		}
 	}
 	return w
-}
-
-func onlyServer(v *argonv1.Volume) string {
-	for _, r := range record.InSyncSet(v) {
-		return r.GetServerId()
-	}
-	return ""
 }
 
 // CountWorkloads fills in the numbers of machines and app instances.

@@ -11,6 +11,14 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
+const (
+	removing = argonv1.ReplicaState_REPLICA_STATE_REMOVING
+
+	healthy      = argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
+	beingCreated = argonv1.VolumeHealth_VOLUME_HEALTH_CREATING
+	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
+)
+
 func TestVolumeHealth(t *testing.T) {
 	replica := func(server string, state argonv1.ReplicaState) *argonv1.Replica {
 		return &argonv1.Replica{ServerId: server, State: state}

@@ -60,7 +60,7 @@ func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.
 	is, size := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, want.GetSizeBytes()
 	fileSystem := want.GetFileSystem()
 	switch {
-	case want.GetLocal() != old.GetLocal() && want.GetLocal() == driver.Of(v).Replication:
+	case want.GetLocal() != old.GetLocal() && want.GetLocal() != driver.Of(v).Local:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and cannot be converted between local and replicated: use a new volume", is)
 	case fileSystem != "" && fileSystem != cmp.Or(old.GetFileSystem(), "ext4"):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)

@@ -17,11 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
-	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 var SHA256Pattern = regexp.MustCompile(`^[0-9a-fA-F]{64}$`)
@@ -215,13 +214,13 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 		if g := appNeedingRollbackImage(st, i.GetMeta().GetId()); g != nil {
 			return ops.Errorf(ops.ReasonInUse, "%s may be needed to roll back app %s: wait until its update finishes", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
 		}
-		based := placement.OnImage(st, i.GetMeta().GetId())
+		based := lineage.OnImage(st, i.GetMeta().GetId())
 		if res.WaitsFor = ops.NamesOf(based); len(based) == 0 {
 			txn.Delete(proto.CloneOf(i))
 			return nil
 		}
 		if !req.GetFlatten() {
-			return ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or make them independent of the image with --flatten", apiview.DescribeClones(based), ops.Resource{Kind: "image", Name: name})
+			return ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or make them independent of the image with --flatten", lineage.DescribeClones(based), ops.Resource{Kind: "image", Name: name})
 		}
 		i = proto.CloneOf(i)
 		i.Removing = true

@@ -9,6 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // SetImage records an image's replica count. The controller adds and removes the copies.
@@ -57,7 +58,7 @@ func markSurplusCopies(st *catalog.State, i *argonv1.Image) {
 	for _, unusableOnly := range []bool{true, false} {
 		for _, c := range i.GetCopies() {
 			usable := c.GetReady() && placement.CanStoreData(st, c.GetServerId())
-			if surplus <= 0 || c.GetMoving() || unusableOnly && usable || placement.ImageInUse(st, i.GetMeta().GetId(), c.GetServerId()) {
+			if surplus <= 0 || c.GetMoving() || unusableOnly && usable || lineage.ImageInUse(st, i.GetMeta().GetId(), c.GetServerId()) {
 				continue
 			}
 			c.Moving = true

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file handles virtual machines that are created from an app image and run its app. The app is
@@ -60,7 +61,7 @@ func claimOrCreateVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *a
 	want := volumeops.CreateOptions{Name: v.GetName(), Size: cmp.Or(v.GetSizeBytes(), apps.NewVolumeBytes), Replicas: v.GetReplicas(), Storage: cmp.Or(v.GetStorage(), storage)}
 	want.Untrusted = true
 	if v.GetLocal() {
-		want.Store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
+		want.Store = driver.DefaultLocal
 	}
 	made, err := volumeops.PlanCreate(p, st, txn, want)
 	return made.GetMeta().GetId(), err

@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
@@ -273,7 +274,7 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 			rules = append(rules, r.GetMeta().GetName())
 		}
 		if len(rules) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s still has %s, which must be removed first", ops.Resource{Kind: "network", Name: name}, ops.SummarizeNames("firewall rule", rules)).
+			return ops.Errorf(ops.ReasonInUse, "%s still has %s, which must be removed first", ops.Resource{Kind: "network", Name: name}, describe.Names("firewall rule", rules)).
 				Suggest(ops.Remedy(ops.ActionRemove, "rule", rules[0]))
 		}
 		txn.Delete(n)
@@ -287,7 +288,7 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 
 func machinesSubject(machines []string) string {
 	if len(machines) == 1 {
-		return ops.SummarizeNames("machine", machines) + " is"
+		return describe.Names("machine", machines) + " is"
 	}
-	return ops.SummarizeNames("machine", machines) + " are"
+	return describe.Names("machine", machines) + " are"
 }

@@ -5,6 +5,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -33,7 +34,7 @@ func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*arg
 			d.Leaving = req.GetLeaving()
 		}
 		if stuck := stranded(st, server, d); len(stuck) > 0 {
-			return ops.Errorf(ops.ReasonWouldLoseData, "%s: disk %s holds %s, and no other disk has enough free space: add a disk first", ops.Resource{Kind: "server", Name: req.GetName()}, req.GetDisk(), ops.SummarizeNames("volume", stuck))
+			return ops.Errorf(ops.ReasonWouldLoseData, "%s: disk %s holds %s, and no other disk has enough free space: add a disk first", ops.Resource{Kind: "server", Name: req.GetName()}, req.GetDisk(), describe.Names("volume", stuck))
 		}
 		return checkClass(req.GetClass())
 	})

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
@@ -114,7 +115,7 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		switch {
 		case v.GetRemoving():
-		case !driver.Of(v).Replication:
+		case driver.Of(v).Local:
 			local = append(local, v.GetMeta().GetName())
 		case apiview.HasOnlyInSyncReplica(st, v, id) && !replicaFits(after, v):
 			stuck = append(stuck, v.GetMeta().GetName())
@@ -125,7 +126,7 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 			ops.Resource{Kind: "server", Name: name}, isLocal(local))
 	}
 	if len(stuck) > 0 {
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s, and no other server has enough free space: add a disk or a server", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", stuck))
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s, and no other server has enough free space: add a disk or a server", ops.Resource{Kind: "server", Name: name}, describe.Names("volume", stuck))
 	}
 	return nil
 }
@@ -160,9 +161,9 @@ func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
 
 func isLocal(volumes []string) string {
 	if len(volumes) == 1 {
-		return ops.SummarizeNames("volume", volumes) + " is local to it"
+		return describe.Names("volume", volumes) + " is local to it"
 	}
-	return ops.SummarizeNames("volume", volumes) + " are local to it"
+	return describe.Names("volume", volumes) + " are local to it"
 }
 
 // replicaFits reports whether another server has, or could get, a replica of a volume.

@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
@@ -132,23 +133,23 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	case len(local) > 0:
 		return ops.Errorf(ops.ReasonWouldLoseData, "%s: %s and cannot be moved: remove the volumes that are not needed, or stop the server process and discard its data with --force", ops.Resource{Kind: "server", Name: name}, isLocal(local))
 	case len(machines) > 0 && alive:
-		return ops.Errorf(ops.ReasonInUse, "%s runs %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("machine", machines)).
+		return ops.Errorf(ops.ReasonInUse, "%s runs %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, describe.Names("machine", machines)).
 			Suggest(ops.Remedy(ops.ActionDrain, "server", name))
 	case len(machines) > 0:
-		return ops.Errorf(ops.ReasonInUse, "%s runs %s: stop or remove them first", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("machine", machines))
+		return ops.Errorf(ops.ReasonInUse, "%s runs %s: stop or remove them first", ops.Resource{Kind: "server", Name: name}, describe.Names("machine", machines))
 	case len(volumes) > 0 && alive:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes)).
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, describe.Names("volume", volumes)).
 			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(volumes) > 0:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s: start the server, or discard its data with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", volumes))
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only in-sync replica of %s: start the server, or discard its data with --force", ops.Resource{Kind: "server", Name: name}, describe.Names("volume", volumes))
 	case len(replicas) > 0 && alive:
-		return ops.Errorf(ops.ReasonInUse, "%s has replicas of %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("volume", replicas)).
+		return ops.Errorf(ops.ReasonInUse, "%s has replicas of %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, describe.Names("volume", replicas)).
 			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(images) > 0 && alive:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only copy of %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images)).
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only copy of %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, describe.Names("image", images)).
 			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	case len(images) > 0:
-		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only copy of %s: start the server, or discard its images with --force", ops.Resource{Kind: "server", Name: name}, ops.SummarizeNames("image", images))
+		return ops.Errorf(ops.ReasonWouldLoseData, "%s has the only copy of %s: start the server, or discard its images with --force", ops.Resource{Kind: "server", Name: name}, describe.Names("image", images))
 	}
 	return nil
 }

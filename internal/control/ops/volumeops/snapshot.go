@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
-	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 const (
@@ -309,7 +309,7 @@ func (s Snapshots) GetSnapshot(ctx context.Context, req *argonv1.GetSnapshotRequ
 func snapshotView(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.SnapshotView {
 	view := &argonv1.SnapshotView{
 		Snapshot: s, Volume: v.GetMeta().GetName(),
-		Clones: ops.NamesOf(placement.Clones(st, v.GetMeta().GetId(), s.GetId())),
+		Clones: ops.NamesOf(lineage.Clones(st, v.GetMeta().GetId(), s.GetId())),
 	}
 	for _, id := range record.SnapshotServers(v, s) {
 		view.Servers = append(view.Servers, ops.ServerName(st, id))
@@ -368,13 +368,13 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name st
 	if v.GetRollbackTo() == s.GetId() {
 		return nil, ops.Errorf(ops.ReasonBusy, "%s is the target of a rollback in progress: wait for the rollback to finish", ops.Resource{Kind: "snapshot", Name: full})
 	}
-	clones := placement.Clones(st, v.GetMeta().GetId(), s.GetId())
+	clones := lineage.Clones(st, v.GetMeta().GetId(), s.GetId())
 	switch {
 	case len(clones) == 0:
 		next := d.of(v)
 		next.Snapshots = slices.DeleteFunc(next.Snapshots, func(o *argonv1.Snapshot) bool { return o.GetId() == s.GetId() })
 	case !detach:
-		return nil, ops.Errorf(ops.ReasonInUse, "%s based on %s: remove the clones first, or flatten them with --flatten", apiview.DescribeClones(clones), ops.Resource{Kind: "snapshot", Name: full})
+		return nil, ops.Errorf(ops.ReasonInUse, "%s based on %s: remove the clones first, or flatten them with --flatten", lineage.DescribeClones(clones), ops.Resource{Kind: "snapshot", Name: full})
 	default:
 		record.Snapshot(d.of(v), s.GetId()).Removing = true
 		d.Flatten(clones)

@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
-	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // This file manages the placement constraints of volumes.
@@ -98,7 +98,7 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 		}
 		after.Volumes.Put(descendant.GetMeta().GetId(), others.of(descendant))
 	}
-	if why := apiview.CloneBlocker(after, v); why != "" {
+	if why := driver.CloneBlocker(after, v); why != "" {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s", is, why)
 	}
 	return nil
@@ -113,7 +113,7 @@ func descendants(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume)
 			found = append(found, memory)
 		}
 	}
-	for _, clone := range placement.Clones(st, id, 0) {
+	for _, clone := range lineage.Clones(st, id, 0) {
 		found = append(append(found, clone), descendants(st, clone)...)
 	}
 	return found

@@ -9,7 +9,6 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -19,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
@@ -94,13 +94,19 @@ type CreateOptions struct {
 // PlanCreate adds a new volume to txn and places as many of its replicas as there are eligible
 // servers.
 func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOptions) (*argonv1.Volume, error) {
+	store, _ := driver.Lookup(want.Store)
+	return planCreate(p, st, txn, store, want)
+}
+
+// planCreate is PlanCreate for the given store, which is nil if want names an unknown store.
+func planCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions) (*argonv1.Volume, error) {
 	if old, ok := ops.ByName(&st.Volumes, want.Name); ok {
 		if want.Machine != "" {
 			return nil, NameConflict(st, old)
 		}
 		return nil, ops.AlreadyExists("volume", want.Name)
 	}
-	never, err := checkStore(st, &want)
+	never, err := checkStore(st, store, &want)
 	if err != nil {
 		return nil, err
 	}
@@ -148,25 +154,21 @@ func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOp
 			return nil, err
 		}
 	}
-	return v, placeVolume(p, st, txn, v, never)
+	return v, placeVolume(p, st, txn, store, v, never)
 }
 
-// placeVolume places a new volume's initial replicas. A clone's replicas start on servers that have
-// its snapshot and may move later.
-func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, never []string) error {
-	want := placement.AdditionalReplicas(st, v, int(v.GetDesiredReplicas()))
-	if want.Never, want.OnlyMain = never, !driver.Of(v).DataDisks; record.OnlyInParent(v) {
-		want.OnlyNear, want.Storage = true, nil
+// placeVolume has the store place a new volume. A clone's replicas start on servers that have its
+// snapshot and may move later.
+func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.Driver, v *argonv1.Volume, never []string) error {
+	choose := func() ([]string, error) {
+		want := placement.AdditionalReplicas(st, v, int(v.GetDesiredReplicas()))
+		if want.Never, want.OnlyMain = never, !store.Capabilities().DataDisks; record.OnlyInParent(v) {
+			want.OnlyNear, want.Storage = true, nil
+		}
+		return p.Ledgers.Of(st).PlaceReplicas(want)
 	}
-	servers, err := p.Ledgers.Of(st).PlaceReplicas(want)
-	if len(servers) == 0 {
+	if err := store.Place(v, choose, p.Now()); err != nil {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, err)
-	}
-	for _, id := range servers {
-		v.Replicas = append(v.Replicas, &argonv1.Replica{
-			Id: v.NextReplicaId, ServerId: id, State: argonv1.ReplicaState_REPLICA_STATE_CREATING, Since: timestamppb.New(p.Now()),
-		})
-		v.NextReplicaId++
 	}
 	txn.Create(v)
 	return nil
@@ -174,18 +176,19 @@ func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.V
 
 // checkStore rejects options that the volume's store does not support, and fills in defaults. It
 // returns the servers to exclude from placement.
-func checkStore(st *catalog.State, want *CreateOptions) (never []string, err error) {
-	caps, known := driver.Lookup(want.Store)
-	switch {
-	case !known:
+func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (never []string, err error) {
+	if store == nil {
 		return nil, ops.Invalidf("volume %s: unknown store %s", want.Name, want.Store)
-	case caps.Replication && want.server != "":
+	}
+	caps, name := store.Capabilities(), store.Description().Name
+	switch {
+	case !caps.Local && want.server != "":
 		return nil, ops.Invalidf("volume %s: a server can be specified only for a local volume; replicas are placed automatically", want.Name)
 	case !caps.Replication && want.Replicas > 1:
-		return nil, ops.Invalidf("volume %s: a local volume cannot be replicated: omit --replicas or --store local", want.Name)
+		return nil, ops.Invalidf("volume %s: a %s volume cannot be replicated: omit --replicas or --store %s", want.Name, name, name)
 	case !caps.Clones && (want.Image != "" || want.Snapshot != ""):
-		return nil, ops.Invalidf("volume %s: a local volume cannot be cloned from an image or snapshot: omit the source or --store local", want.Name)
-	case caps.Replication:
+		return nil, ops.Invalidf("volume %s: a %s volume cannot be cloned from an image or snapshot: omit the source or --store %s", want.Name, name, name)
+	case !caps.Local:
 		return nil, nil
 	}
 	want.Replicas = 1
@@ -211,7 +214,8 @@ func checkStore(st *catalog.State, want *CreateOptions) (never []string, err err
 // capability. what names the operation for the error message.
 func requireCapability(v *argonv1.Volume, supported bool, what string) error {
 	if !supported {
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a local volume, which supports neither replication nor snapshots", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
+		store := driver.For(v).Description()
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a %s volume, which %s", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, store.Name, store.Limits)
 	}
 	return nil
 }
@@ -282,33 +286,13 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 	return cloneSource{}, nil
 }
 
-// ReplicasSettled reports whether replica creation has finished on all live servers.
-func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool {
-	for _, r := range v.GetReplicas() {
-		if record.BeingCreated(r) && placement.Alive(st, r.GetServerId()) {
-			return false
-		}
-	}
-	return true
-}
+// ReplicasSettled reports whether a volume's store has finished creating it, as far as it can now.
+func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool { return driver.For(v).Created(st, v) }
 
 // MissingReplicaWarnings returns warnings about the replicas of a new volume that have not been
 // created.
 func MissingReplicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
-	var w []string
-	name := v.GetMeta().GetName()
-	for _, r := range v.GetReplicas() {
-		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING {
-			w = append(w, fmt.Sprintf("volume %s: the replica on server %s has not been created yet: %s",
-				name, ops.ServerName(st, r.GetServerId()), cmp.Or(r.GetReason(), "in progress")))
-		}
-	}
-	if advice := apiview.LostLocalVolumeAdvice(st, v); advice != "" {
-		w = append(w, fmt.Sprintf("volume %s: %s", name, advice))
-	} else if have, want := len(v.GetReplicas()), int(v.GetDesiredReplicas()); have < want {
-		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the rest will be created when servers with enough free space join", name, have, want))
-	}
-	return append(w, overcommitWarnings(st, v)...)
+	return append(driver.For(v).CreationWarnings(st, v), overcommitWarnings(st, v)...)
 }
 
 // overcommitWarnings warns if a thin-provisioned volume would not fit when fully written.
@@ -398,8 +382,8 @@ func PlanRemove(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Vo
 	if err := ops.CheckUnprotected("volume", v.GetMeta()); err != nil {
 		return err
 	}
-	if clones := placement.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
-		return ops.Errorf(ops.ReasonInUse, "%s based on snapshots of %s and must be removed or flattened first", apiview.DescribeClones(clones), ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}).
+	if clones := lineage.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
+		return ops.Errorf(ops.ReasonInUse, "%s based on snapshots of %s and must be removed or flattened first", lineage.DescribeClones(clones), ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}).
 			Suggest(ops.Remedy(ops.ActionFlatten, "volume", clones[0].GetMeta().GetName()))
 	}
 	v = proto.CloneOf(v)

@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // images returns the candidate moves for a server's image copies. A copy that local replicas read
@@ -25,7 +26,7 @@ func (b *balance) images(from string) (found []moveCandidate) {
 }
 
 func (b *balance) findImageMove(i *argonv1.Image, from string) (Move, bool) {
-	if placement.ImageInUse(b.st, i.GetMeta().GetId(), from) {
+	if lineage.ImageInUse(b.st, i.GetMeta().GetId(), from) {
 		return Move{}, false
 	}
 	defer b.ledger.Exclude(b.blockedTargets(from))()
@@ -39,7 +40,7 @@ func (b *balance) findImageMove(i *argonv1.Image, from string) (Move, bool) {
 	size := i.GetSizeBytes()
 	to, _ := b.ledger.PlaceReplicas(placement.Replicas{
 		Image: true, Count: 1, NeedBytes: size, SizeBytes: size, Stay: stay, Never: never,
-		Near: placement.ImageUsers(b.st, i.GetMeta().GetId()),
+		Near: lineage.ImageUsers(b.st, i.GetMeta().GetId()),
 	})
 	if len(to) == 0 || b.moreCrowded(to[0], from, stay) {
 		return Move{}, false

@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // replicas returns the candidate replica moves off a server. It considers only healthy volumes.
@@ -44,7 +45,7 @@ func healthy(v *argonv1.Volume) bool {
 // snapshot is being taken. Existing snapshots move with the replica (docs/decisions/0013).
 func (b *balance) immovable(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return !record.Taken(s) }) ||
-		placement.ParentNeeded(b.st, v.GetMeta().GetId(), r)
+		lineage.ParentNeeded(b.st, v.GetMeta().GetId(), r)
 }
 
 // bestReplicaMove returns the best move for one replica: to the server where a new replica would be

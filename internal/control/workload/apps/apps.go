@@ -119,7 +119,7 @@ func NewVolume(want *argonv1.AppVolume, number uint32) *argonv1.Volume {
 		Storage: proto.CloneOf(want.GetStorage()),
 	}
 	if want.GetLocal() {
-		v.Store, v.DesiredReplicas = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 1
+		v.Store, v.DesiredReplicas = driver.DefaultLocal, 1
 	}
 	return v
 }

@@ -54,20 +54,16 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	}
 	memory := m.GetSpec().GetMemoryBytes()
 	size := (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
-	// Unlike a disk, the volume fills up immediately, so require its full size.
-	servers, err := placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: StorageOf(st, m)})
-	if len(servers) == 0 {
-		return nil, fmt.Errorf("no capacity for the machine's memory: the checkpoint needs a volume to store it: %w", err)
-	}
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Name: "memory-" + strings.ToLower(checkpointID)},
 		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
 	}
-	for _, id := range servers {
-		v.Replicas = append(v.Replicas, &argonv1.Replica{
-			Id: v.NextReplicaId, ServerId: id, State: argonv1.ReplicaState_REPLICA_STATE_CREATING, Since: timestamppb.New(now),
-		})
-		v.NextReplicaId++
+	choose := func() ([]string, error) {
+		// Unlike a disk, the volume fills up immediately, so require its full size.
+		return placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: v.GetStorage()})
+	}
+	if err := driver.For(v).Place(v, choose, now); err != nil {
+		return nil, fmt.Errorf("no capacity for the machine's memory: the checkpoint needs a volume to store it: %w", err)
 	}
 	return v, nil
 }
@@ -81,7 +77,7 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 	if purpose != argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); !driver.Of(v).Snapshots {
-				return nil, nil, fmt.Errorf("disk %s is local and does not support snapshots", v.GetMeta().GetName())
+				return nil, nil, fmt.Errorf("disk %s is %s and does not support snapshots", v.GetMeta().GetName(), driver.For(v).Description().Name)
 			}
 		}
 	}
@@ -136,7 +132,7 @@ func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
 	if memory == nil || memory.GetRemoving() {
 		return "its memory volume no longer exists"
 	}
-	if why := unavailableReason(st, memory); why != "" {
+	if why := driver.For(memory).Unavailable(st, memory); why != "" {
 		return "its memory volume " + why
 	}
 	if record.ForSuspend(c) {
@@ -151,18 +147,6 @@ func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
 		case s.GetRemoving() || !record.Taken(s):
 			return fmt.Sprintf("the snapshot of its disk %s no longer exists", v.GetMeta().GetName())
 		}
-	}
-	return ""
-}
-
-// unavailableReason returns why no server can serve a volume now, or "" if one can.
-func unavailableReason(st *catalog.State, v *argonv1.Volume) string {
-	set := record.InSyncSet(v)
-	switch {
-	case len(set) == 0:
-		return "has no replica in sync"
-	case !slices.ContainsFunc(set, func(r *argonv1.Replica) bool { return placement.Alive(st, r.GetServerId()) }):
-		return "is in sync only on servers that are down"
 	}
 	return ""
 }

@@ -1,4 +1,9 @@
-package placement
+// Package lineage answers questions about the bases of volumes: which volumes are clones of an
+// image or a snapshot, and which servers and disks must therefore keep that base. A replica reads
+// the data that it does not hold itself from its volume's base, on the same server.
+//
+// All functions are pure functions of catalog records.
+package lineage
 
 import (
 	"cmp"
@@ -7,11 +12,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
-
-// This file tracks dependencies on volume bases. A replica reads the data that it does not hold
-// itself from its volume's base, which is an image or a snapshot on the same server.
 
 // OnImage returns the volumes that are based on an image, sorted by name. It excludes volumes that
 // are being removed.
@@ -111,4 +114,26 @@ func BaseServers(st *catalog.State, v *argonv1.Volume) []string {
 		}
 	}
 	return ids
+}
+
+// HasParent reports whether a disk has the snapshot that a volume was cloned from.
+func HasParent(st *catalog.State, v *argonv1.Volume, serverID, disk string) bool {
+	parent := st.Volumes.Get(v.GetBase().GetVolumeId())
+	have := record.Snapshot(parent, v.GetBase().GetSnapshotId()).GetReplicaIds()
+	return slices.ContainsFunc(parent.GetReplicas(), func(r *argonv1.Replica) bool {
+		return r.GetServerId() == serverID && record.DiskOf(r) == disk && !record.BeingRemoved(r) && slices.Contains(have, r.GetId())
+	})
+}
+
+// DescribeClones formats the names of the volumes followed by "is" or "are", for use at the start
+// of a clause.
+func DescribeClones(clones []*argonv1.Volume) string {
+	names := make([]string, len(clones))
+	for i, v := range clones {
+		names[i] = v.GetMeta().GetName()
+	}
+	if len(clones) == 1 {
+		return describe.Names("volume", names) + " is"
+	}
+	return describe.Names("volume", names) + " are"
 }

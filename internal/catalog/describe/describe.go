@@ -1,0 +1,16 @@
+// Package describe formats lists of records for messages.
+package describe
+
+import "strings"
+
+// Names formats the kind and up to three names for use in a message.
+func Names(kind string, names []string) string {
+	const few = 3
+	if len(names) > 1 {
+		kind += "s"
+	}
+	if len(names) > few {
+		names = append(names[:few:few], "...")
+	}
+	return kind + " " + strings.Join(names, ", ")
+}

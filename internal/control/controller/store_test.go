@@ -1,0 +1,54 @@
+package controller
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/driver/drivertest"
+)
+
+// planWith runs the planner at noon with every volume in the given store.
+func (f fixture) planWith(store driver.Driver) []Action {
+	p := NewPlanner()
+	p.driverOf = func(*argonv1.Volume) driver.Driver { return store }
+	return p.Plan(f.Relink(), catalog.Changes{All: true}, noon, f.watched(noon).Observe(f.State, noon))
+}
+
+func TestStoreWithoutReplicasKeepsItsSnapshots(t *testing.T) {
+	f := newFixture("a", "b")
+	f.volume("v", 0).Snapshots = []*argonv1.Snapshot{{Id: 1, Name: "s", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}}
+	if actions := f.planWith(drivertest.External{}); len(actions) != 0 {
+		t.Errorf("got %v, want no action", actions)
+	}
+}
+
+func TestStoreWithoutReplicasDecidesWhenRemovalIsComplete(t *testing.T) {
+	f := newFixture("a", "b")
+	f.volume("v", 0).Removing = true
+	if actions := f.planWith(drivertest.External{}); len(actions) != 0 {
+		t.Errorf("before the data is deleted: got %v, want no action", actions)
+	}
+	if got := reasons(f.planWith(drivertest.External{Deleted: true})); !slices.Equal(got, []string{"volume-removed"}) {
+		t.Errorf("after the data is deleted: got events %v, want volume-removed", got)
+	}
+}
+
+func TestStoreWithoutReplicasDecidesWhenAMachineStarts(t *testing.T) {
+	f := newFixture("a", "b")
+	f.volume("v", 0)
+	f.machine("m", "", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_PENDING).Spec.VolumeIds = []string{"v"}
+	for _, outage := range []string{"", "the pool is offline"} {
+		actions := f.planWith(drivertest.External{Outage: outage})
+		if len(actions) != 1 {
+			t.Fatalf("outage %q: got %v, want one action", outage, actions)
+		}
+		m := actions[0].Put[0].(*argonv1.Machine)
+		if placed := m.GetAssignment().GetServerId() != ""; placed != (outage == "") || !strings.Contains(m.GetStatus().GetReason(), outage) {
+			t.Errorf("outage %q: placed = %t with reason %q", outage, placed, m.GetStatus().GetReason())
+		}
+	}
+}

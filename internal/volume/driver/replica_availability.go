@@ -1,0 +1,101 @@
+package driver
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
+)
+
+// This file decides whether and where a volume's replicas let it be used.
+
+// Created implements Driver. It does not wait for replicas on servers that are down.
+func (replicaStore) Created(st *catalog.State, v *argonv1.Volume) bool {
+	for _, r := range v.GetReplicas() {
+		if record.BeingCreated(r) && alive(st, r.GetServerId()) {
+			return false
+		}
+	}
+	return true
+}
+
+// Unavailable implements Driver.
+func (replicaStore) Unavailable(st *catalog.State, v *argonv1.Volume) string {
+	switch {
+	case !record.AnyInSync(v):
+		return "has no replica in sync"
+	case !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && alive(st, r.GetServerId()) }):
+		return "is in sync only on servers that are down"
+	}
+	return ""
+}
+
+// StartBlocker implements Driver.
+func (replicaStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
+	if awaitsReplica(st, v) {
+		return fmt.Sprintf("volume %s is still being created", v.GetMeta().GetName())
+	}
+	set := record.InSyncSet(v)
+	var away []string
+	for _, r := range set {
+		if !alive(st, r.GetServerId()) {
+			away = append(away, serverName(st, r.GetServerId()))
+		}
+	}
+	name := v.GetMeta().GetName()
+	switch {
+	case v.GetRemoving():
+		return fmt.Sprintf("volume %s is being removed", name)
+	case len(set) == 0 && v.GetEpoch() == 0:
+		return fmt.Sprintf("volume %s is still being created", name)
+	case len(set) == 0:
+		return fmt.Sprintf("volume %s has no in-sync replica: see `argon volume show %s`", name, name)
+	case len(away) == len(set):
+		return fmt.Sprintf("volume %s is in sync only on %s, which is down: start that server", name, strings.Join(away, ", "))
+	}
+	return ""
+}
+
+// awaitsReplica reports whether a never-attached volume is still waiting for a replica on a live
+// server that already has the volume's base. Such a replica is worth waiting for: it is created
+// quickly, and if the volume were attached first, it would lack that replica for longer. A replica
+// whose server is still fetching the image is not waited for, as long as another replica is in
+// sync.
+func awaitsReplica(st *catalog.State, v *argonv1.Volume) bool {
+	if v.GetEpoch() != 0 {
+		return false
+	}
+	from := lineage.BaseServers(st, v)
+	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		atHand := v.GetBase() == nil || slices.Contains(from, r.GetServerId())
+		return record.BeingCreated(r) && alive(st, r.GetServerId()) && atHand
+	})
+}
+
+// AttachBlocker implements Driver.
+func (replicaStore) AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID string) string {
+	name := v.GetMeta().GetName()
+	if !record.AnyInSync(v) {
+		return fmt.Sprintf("volume %s has no in-sync replica yet", name)
+	}
+	if home := Home(v); home != "" && home != serverID {
+		return fmt.Sprintf("volume %s is local to server %s and can only be attached there", name, st.Servers.Get(home).GetMeta().GetName())
+	}
+	return ""
+}
+
+// MaintenanceServer implements Driver. It chooses the live server with the lowest-numbered in-sync
+// replica.
+func (replicaStore) MaintenanceServer(st *catalog.State, v *argonv1.Volume) string {
+	var best *argonv1.Replica
+	for _, r := range v.GetReplicas() {
+		if record.InSync(r) && alive(st, r.GetServerId()) && (best == nil || r.GetId() < best.GetId()) {
+			best = r
+		}
+	}
+	return best.GetServerId()
+}

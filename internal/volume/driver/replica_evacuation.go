@@ -1,0 +1,62 @@
+package driver
+
+import (
+	"iter"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// This file decides which replicas must leave their server or disk.
+
+// evacuationSource returns the server being evacuated if a volume needs new replicas only because
+// of an evacuation, and "" otherwise. given lists the existing replicas that do not count towards
+// the desired number, and missing is the number of new replicas needed.
+func (p Pass) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
+	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
+		return !p.mustEvacuate(v, r) || !record.InSync(r) || !p.working(r)
+	}) {
+		return ""
+	}
+	return given[0].GetServerId()
+}
+
+// mustEvacuate reports whether a replica must leave its server or its disk.
+func (p Pass) mustEvacuate(v *argonv1.Volume, r *argonv1.Replica) bool {
+	s := p.State.Servers.Get(r.GetServerId())
+	return Evacuated(s) || record.Misplaced(s, v, r)
+}
+
+// working reports whether a replica's server is alive and its disk is usable.
+func (p Pass) working(r *argonv1.Replica) bool {
+	return alive(p.State, r.GetServerId()) && !p.badDisk(r)
+}
+
+// badDisk reports whether a replica is on an unusable disk.
+func (p Pass) badDisk(r *argonv1.Replica) bool {
+	return record.OnBadDisk(p.State.Servers.Get(r.GetServerId()), r)
+}
+
+// Evacuated reports whether replicas and image copies must leave a server, because it is being
+// evacuated or lacks the store role.
+func Evacuated(s *argonv1.Server) bool {
+	return s.GetDrain().GetEvacuate() || record.LacksRole(s, record.RoleStore)
+}
+
+// ReplacementCopies yields the source and target server of each resync that replaces a departing
+// replica of v. It omits targets that are unavailable.
+func ReplacementCopies(st *catalog.State, v *argonv1.Volume) iter.Seq2[string, string] {
+	p := Pass{State: st}
+	return func(yield func(from, to string) bool) {
+		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && (r.GetMoving() || p.mustEvacuate(v, r)) })
+		for _, r := range v.GetReplicas() {
+			if i >= 0 && !record.InSync(r) && !record.BeingRemoved(r) && p.working(r) && !p.mustEvacuate(v, r) {
+				if !yield(v.GetReplicas()[i].GetServerId(), r.GetServerId()) {
+					return
+				}
+			}
+		}
+	}
+}

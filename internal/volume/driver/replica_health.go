@@ -1,0 +1,207 @@
+package driver
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
+)
+
+// This file derives a volume's health and warnings from its replicas.
+
+// These are the health states of a volume.
+const (
+	healthy      = argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
+	degraded     = argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED
+	unavailable  = argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE
+	beingCreated = argonv1.VolumeHealth_VOLUME_HEALTH_CREATING
+	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
+)
+
+// Health implements Driver.
+func (replicaStore) Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string) {
+	var set int
+	var good, away, bad, gone, behind, making []string
+	for _, r := range v.GetReplicas() {
+		server := serverName(st, r.GetServerId())
+		up := alive(st, r.GetServerId())
+		switch r.GetState() {
+		case argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
+			set++
+			switch {
+			case !up:
+				away = append(away, server)
+			case record.OnBadDisk(st.Servers.Get(r.GetServerId()), r):
+				bad = append(bad, server)
+			case !slices.Contains(good, server): // two replicas on one server fail together
+				good = append(good, server)
+			}
+		case creating:
+			making = append(making, server)
+		case outOfSync:
+			if up {
+				behind = append(behind, server)
+			} else {
+				gone = append(gone, server)
+			}
+		}
+	}
+	name, wanted, alive := v.GetMeta().GetName(), int(v.GetDesiredReplicas()), len(good)
+	switch {
+	case v.GetRemoving():
+		return beingRemoved, removalAdvice(st, v)
+	case lostLocalVolumeAdvice(st, v) != "":
+		return unavailable, lostLocalVolumeAdvice(st, v)
+	case set == 0 && v.GetEpoch() == 0:
+		return beingCreated, creatingAdvice(st, v, making)
+	case set == 0:
+		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one and loses the writes that it missed", name)
+	case alive == 0 && len(bad) > 0:
+		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
+	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
+		return unavailable, "in sync only on a server that was removed: add its disk to another server with `argon disk add`, or remove the volume"
+	case alive == 0:
+		return unavailable, fmt.Sprintf("in sync only on %s, which is down: start that server", strings.Join(away, ", "))
+	case alive >= wanted:
+		return healthy, cmp.Or(scrubAdvice(v), placeAdvice(st, v))
+	case len(bad) > 0 && len(behind)+len(making) == 0:
+		return degraded, fmt.Sprintf("repair the disk of %s, or add a server for a new replica", strings.Join(bad, ", "))
+	case len(away) > 0:
+		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(away, ", "))
+	case len(behind)+len(making) > 0:
+		return degraded, fmt.Sprintf("being copied to %s: wait", strings.Join(slices.Concat(behind, making), ", "))
+	case len(gone) > 0:
+		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(gone, ", "))
+	}
+	return degraded, fmt.Sprintf("%d of %d replicas: add servers with free disk", set, wanted)
+}
+
+// lostLocalVolumeAdvice returns advice for a local volume whose server has been removed, or "" if
+// the server still exists.
+func lostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) string {
+	if Of(v).Replication || st.Servers.Has(Home(v)) {
+		return ""
+	}
+	return fmt.Sprintf("its server has left the cluster, and no other server has its data: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+}
+
+func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) string {
+	if id := v.GetBase().GetImageId(); id != "" && st.Images.Get(id) == nil {
+		return fmt.Sprintf("its image no longer exists: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+	}
+	if len(making) == 0 {
+		return "no server has enough free space: add servers with free disk"
+	}
+	return "being created on " + strings.Join(making, ", ")
+}
+
+// scrubAdvice reports mismatches that the last scrub could not resolve and that need an operator.
+func scrubAdvice(v *argonv1.Volume) string {
+	if n := v.GetScrub().GetUnresolved(); n > 0 {
+		return fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct: see `argon events --kind volume` for the locations, then check the data, roll the volume back, or delete the snapshot",
+			english.Plural(int(n), "region", ""))
+	}
+	return ""
+}
+
+func removalAdvice(st *catalog.State, v *argonv1.Volume) string {
+	var wait []string
+	for _, r := range v.GetReplicas() {
+		if !alive(st, r.GetServerId()) {
+			wait = append(wait, serverName(st, r.GetServerId()))
+		}
+	}
+	if len(wait) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("removal completes once %s is back, or is removed with `argon server rm`", strings.Join(wait, ", "))
+}
+
+func onlyServer(v *argonv1.Volume) string {
+	for _, r := range record.InSyncSet(v) {
+		return r.GetServerId()
+	}
+	return ""
+}
+
+// Warnings implements Driver.
+func (s replicaStore) Warnings(st *catalog.State, v *argonv1.Volume) []string {
+	var w []string
+	if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && s.Capabilities().Replication {
+		if health, _ := s.Health(st, v); health != degraded && health != unavailable {
+			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s if that server fails", v.GetMeta().GetName(), serverName(st, onlyServer(v))))
+		}
+	}
+	return append(w, placeWarnings(st, v)...)
+}
+
+// CreationWarnings implements Driver. It lists the replicas that have not been created.
+func (replicaStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []string {
+	var w []string
+	name := v.GetMeta().GetName()
+	for _, r := range v.GetReplicas() {
+		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING {
+			w = append(w, fmt.Sprintf("volume %s: the replica on server %s has not been created yet: %s",
+				name, serverName(st, r.GetServerId()), cmp.Or(r.GetReason(), "in progress")))
+		}
+	}
+	if advice := lostLocalVolumeAdvice(st, v); advice != "" {
+		w = append(w, fmt.Sprintf("volume %s: %s", name, advice))
+	} else if have, want := len(v.GetReplicas()), int(v.GetDesiredReplicas()); have < want {
+		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the rest will be created when servers with enough free space join", name, have, want))
+	}
+	return w
+}
+
+// CloneBlocker describes a replica that must move but cannot, because clones on the same disk are
+// based on it. It returns "" if there is no such replica.
+func CloneBlocker(st *catalog.State, v *argonv1.Volume) string {
+	for _, r := range v.GetReplicas() {
+		if clones := lineage.HeldBy(st, v, r); len(clones) > 0 {
+			return fmt.Sprintf("replica %d cannot leave disk %s of server %s because %s based on it there: move the clones first with `argon volume set`, or `argon volume flatten` them",
+				r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()), lineage.DescribeClones(clones))
+		}
+	}
+	return ""
+}
+
+// placeAdvice describes a replica that violates its volume's storage requirements, or returns "" if
+// there is none.
+func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
+	if why := CloneBlocker(st, v); why != "" {
+		return why
+	}
+	for _, r := range record.InSyncSet(v) {
+		if record.Misplaced(st.Servers.Get(r.GetServerId()), v, r) {
+			return describePendingMove(st, r)
+		}
+	}
+	return ""
+}
+
+func describePendingMove(st *catalog.State, r *argonv1.Replica) string {
+	return fmt.Sprintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
+}
+
+// placeWarnings warns about a replica on a server that lacks the required labels, and about a
+// replica that cannot move until the operator moves or flattens its clones. Other pending moves
+// need no warning.
+func placeWarnings(st *catalog.State, v *argonv1.Volume) []string {
+	why := CloneBlocker(st, v)
+	for _, r := range v.GetReplicas() {
+		if s := st.Servers.Get(r.GetServerId()); why == "" && s != nil && !record.BeingRemoved(r) && !record.MayHold(s, v.GetStorage()) {
+			why = describePendingMove(st, r)
+		}
+	}
+	if why == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("volume %s is misplaced: %s", v.GetMeta().GetName(), why)}
+}
