@@ -123,7 +123,7 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	}
 }
 
-// Older records store their content inline. The next update moves it out.
+// If a stored record has its content inline, the next update moves the content out.
 func TestInlineContentIsMigrated(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()

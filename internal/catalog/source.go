@@ -34,7 +34,7 @@ type Source struct {
 
 const (
 	// maxRefusals is the number of consecutive failed attempts after which the view falls back to
-	// etcd. The voters may be running an older argon that cannot serve the catalog.
+	// etcd. A voter's etcd may be reachable even though its API is not.
 	maxRefusals = 3
 	// fallbackDuration is how long the view reads the full catalog from etcd after maxRefusals
 	// failures. A random jitter of up to the same duration is added.

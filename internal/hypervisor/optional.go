@@ -15,17 +15,11 @@ import (
 // This file defines the optional capabilities of hypervisors and guests.
 
 // ErrUnsupported means that an operation is not possible for this guest or on this server, so
-// retrying will not help. ErrOldGuest and ErrCannotLimit are more specific and also match
-// ErrUnsupported.
+// retrying will not help. ErrCannotLimit is more specific and also matches ErrUnsupported.
 var ErrUnsupported = errors.New("not supported by the hypervisor")
 
-var (
-	// ErrOldGuest means that the guest was started by an older version that lacked the requested
-	// feature. Restarting the guest enables it.
-	ErrOldGuest error = unsupported("guest was started before this feature was available; restart it")
-	// ErrCannotLimit means that this server has no mechanism to enforce some of a guest's limits.
-	ErrCannotLimit error = unsupported("this server cannot limit CPU usage")
-)
+// ErrCannotLimit means that this server has no mechanism to enforce some of a guest's limits.
+var ErrCannotLimit error = unsupported("this server cannot limit CPU usage")
 
 type unsupported string
 
@@ -174,7 +168,7 @@ type Screen interface {
 
 // Plugger is a Guest that supports hot-plugging disks and network interfaces.
 type Plugger interface {
-	// Devices returns the attached devices. It returns ErrOldGuest if they cannot be changed.
+	// Devices returns the attached devices. It returns ErrUnsupported if they cannot be changed.
 	Devices(ctx context.Context) (Devices, error)
 	// AddDisk and AddNetwork hot-plug a device. On error, the device is not attached.
 	AddDisk(ctx context.Context, d Disk) error
@@ -209,7 +203,7 @@ var ErrRefused = errors.New("guest did not accept the new size")
 // Grower is a Guest that supports online disk growth.
 type Grower interface {
 	// GrowDisk notifies the guest of a disk's new size in bytes. It is a no-op if the disk already
-	// has that size. It returns ErrOldGuest if the guest does not support it.
+	// has that size. It returns ErrUnsupported if the guest does not support it.
 	GrowDisk(ctx context.Context, d Disk, bytes int64) error
 }
 

@@ -34,8 +34,7 @@ func (t Target) network() string {
 	return "tcp"
 }
 
-// udpFlag marks the header of a tunnel that carries datagrams (see packetStream). Servers that
-// predate the flag reject the ID as too long.
+// udpFlag marks the header of a tunnel that carries datagrams (see packetStream).
 const udpFlag = 1 << 7
 
 // Responses to a header.

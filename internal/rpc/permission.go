@@ -128,8 +128,8 @@ func (a *API) authorizeIntroduction(c ops.Caller) error {
 	return nil
 }
 
-// checkClientNotRevoked rejects revoked client certificates. A certificate without a record was
-// issued by a version that did not record them. It is recorded now so that it can be revoked.
+// checkClientNotRevoked rejects revoked client certificates. If a valid certificate has no record,
+// it is recorded now so that it can be listed and revoked.
 func (a *API) checkClientNotRevoked(ctx context.Context, c ops.Caller) error {
 	p := a.local.Parts()
 	if p == nil {
@@ -159,6 +159,6 @@ func (a *API) recordClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
 		MetricsOnly: c.Kind == ops.Monitor,
 	})
 	if err != nil && !errors.Is(err, catalog.ErrExists) {
-		a.log.Warn("failed to save legacy client certificate in the catalog", "client", c.ID, "err", err)
+		a.log.Warn("failed to save client certificate in the catalog", "client", c.ID, "err", err)
 	}
 }

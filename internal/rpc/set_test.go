@@ -115,7 +115,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 		})
 		w.must(err)
 	}
-	change(func(m *argonv1.Machine) { // Simulate a record written by an older server.
+	change(func(m *argonv1.Machine) { // Simulate a running machine.
 		m.Run.Desired, m.Assignment.ServerId, m.Assignment.Epoch, m.Assignment.ActiveHardware = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A", 1, &argonv1.Hardware{Cpus: m.GetSpec().GetCpus(), MemoryBytes: m.GetSpec().GetMemoryBytes()}
 	})
 	set := func(req *argonv1.SetMachineRequest) (*argonv1.MachineView, error) {

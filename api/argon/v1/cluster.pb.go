@@ -756,7 +756,7 @@ type ClientCertificate struct {
 	Created *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=created,proto3" json:"created,omitempty"`
 	Expires *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
 	// Who requested the certificate: "client alice", or "server s1" for the local socket. Empty for a
-	// certificate that was issued before certificates were recorded and has been used since.
+	// certificate whose record was missing and was created when the certificate was used.
 	IssuedBy string `protobuf:"bytes,5,opt,name=issued_by,json=issuedBy,proto3" json:"issued_by,omitempty"`
 	// When the certificate was revoked. Unset if it is not revoked.
 	Revoked   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=revoked,proto3" json:"revoked,omitempty"`
@@ -764,8 +764,8 @@ type ClientCertificate struct {
 	Revision  int64                  `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The certificate allows only reading the servers' metrics.
 	MetricsOnly bool `protobuf:"varint,9,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
-	// The CA that signed the certificate, as in Server.authority. Empty if it was issued before this
-	// was recorded.
+	// The CA that signed the certificate, as in Server.authority. Empty if the record was missing
+	// and was created when the certificate was used.
 	Authority     string `protobuf:"bytes,51,opt,name=authority,proto3" json:"authority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -2721,9 +2721,9 @@ type Hardware struct {
 	// slots.
 	Disks    []*Device `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	Networks []*Device `protobuf:"bytes,5,rep,name=networks,proto3" json:"networks,omitempty"`
-	// The feature level of the vCPUs. It is unspecified if the guest is emulated, or if an older server
-	// started the guest with the "host" CPU model. In the latter case, cpu_name is the name of that
-	// server's CPU.
+	// The feature level of the vCPUs. It is unspecified if the guest is emulated. If the level is
+	// CPU_LEVEL_HOST, the guest uses host CPU passthrough, and cpu_name is the name of the CPU of the
+	// server that started the guest.
 	CpuLevel CpuLevel `protobuf:"varint,6,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	CpuName  string   `protobuf:"bytes,7,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
 	// The vCPU model (Settings.cpu_model).

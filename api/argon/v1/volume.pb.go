@@ -258,7 +258,7 @@ func (ReplicaState) EnumDescriptor() ([]byte, []int) {
 type SnapshotConsistency int32
 
 const (
-	// Not recorded: the snapshot was taken by an older version.
+	// The consistency was not recorded.
 	SnapshotConsistency_SNAPSHOT_CONSISTENCY_UNSPECIFIED SnapshotConsistency = 0
 	// As after a power failure at that instant.
 	SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH SnapshotConsistency = 1

@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// A container started by an earlier version can still create symlinks in its certificate directory.
-// Renewal must not follow them.
+// Renewal does not follow symlinks that were planted in the certificate directory.
 func TestRenewIgnoresPlantedLinks(t *testing.T) {
 	ca, err := Derive(bytes.Repeat([]byte{1}, 32), "cluster")
 	if err != nil {

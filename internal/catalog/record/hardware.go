@@ -71,7 +71,7 @@ func EffectiveHardware(m *argonv1.Machine) *argonv1.Hardware {
 	if h == nil {
 		h = HardwareOf(m)
 	}
-	if len(h.GetDisks()) == 0 { // recorded before devices could be hotplugged
+	if len(h.GetDisks()) == 0 { // no slots are recorded, so the devices occupy consecutive slots
 		h.Disks, h.Networks = sequentialDevices(m.GetSpec().GetVolumeIds()), sequentialDevices(macs(m))
 	}
 	return h

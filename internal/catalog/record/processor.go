@@ -54,7 +54,7 @@ func EffectiveCPULevel(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) a
 	all := maxCPULevel
 	for s := range servers {
 		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && HasRole(s, RoleCompute) {
-			all = min(all, max(s.GetCpuLevel(), minCPULevel)) // an older argon does not report a level
+			all = min(all, max(s.GetCpuLevel(), minCPULevel)) // an unknown level counts as the lowest
 		}
 	}
 	return all

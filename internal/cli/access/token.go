@@ -112,9 +112,6 @@ func tokenState(sess *session.Session, t *argonv1.Token, servers map[string]stri
 	for _, id := range t.GetAdmitted() {
 		used = append(used, cmp.Or(servers[id], id))
 	}
-	if len(used) == 0 && t.GetUsedBy() != "" { // The token predates multi-server tokens.
-		used = []string{cmp.Or(servers[t.GetUsedBy()], t.GetUsedBy())}
-	}
 	by := "used by " + strings.Join(used, ", ")
 	switch {
 	case t.GetUsedBy() != "":

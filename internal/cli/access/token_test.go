@@ -25,7 +25,7 @@ func TestTokenState(t *testing.T) {
 		{&argonv1.Token{Expires: later, Servers: 2, Admitted: []string{"1"}}, "1 of 2 left, used by s1"},
 		{&argonv1.Token{Expires: before, Servers: 2, Admitted: []string{"1"}}, "expired"},
 		{&argonv1.Token{Expires: later, Servers: 2, Admitted: []string{"1", "3"}, UsedBy: "3"}, "used by s1, 3"},
-		{&argonv1.Token{Expires: later, UsedBy: "2"}, "used by s2"},
+		{&argonv1.Token{Expires: later, Admitted: []string{"2"}, UsedBy: "2"}, "used by s2"},
 	} {
 		if got := tokenState(sess, tt.token, servers).Text; got != tt.want {
 			t.Errorf("%v: %q, want %q", tt.token, got, tt.want)

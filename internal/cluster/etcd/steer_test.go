@@ -30,12 +30,12 @@ func TestSteering(t *testing.T) {
 		mark   []string
 		want   int
 	}{
-		"leader":                           {true, 5000, []string{RenewalKey, RenewalNormal}, all},
-		"small cluster":                    {false, 5, []string{RenewalKey, RenewalNormal}, all},
-		"large cluster":                    {false, 5000, []string{RenewalKey, RenewalNormal}, 0},
-		"new lease":                        {false, 5000, []string{RenewalKey, RenewalGranted}, 0},
-		"lease about to expire":            {false, 5000, []string{RenewalKey, RenewalUrgent}, urgentRenewals},
-		"older version without the marker": {false, 5000, nil, all},
+		"leader":                     {true, 5000, []string{RenewalKey, RenewalNormal}, all},
+		"small cluster":              {false, 5, []string{RenewalKey, RenewalNormal}, all},
+		"large cluster":              {false, 5000, []string{RenewalKey, RenewalNormal}, 0},
+		"new lease":                  {false, 5000, []string{RenewalKey, RenewalGranted}, 0},
+		"lease about to expire":      {false, 5000, []string{RenewalKey, RenewalUrgent}, urgentRenewals},
+		"renewal without the marker": {false, 5000, nil, all},
 	} {
 		s, got := newSteering(func() bool { return c.leads }, func(context.Context) error { return nil }), 0
 		s.streams.Store(c.others)

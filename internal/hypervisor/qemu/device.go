@@ -52,9 +52,7 @@ func (mon *monitor) checkMigratable(ctx context.Context) error {
 	return nil
 }
 
-// Devices implements hypervisor.Plugger. It returns ErrOldGuest for guests started by an older
-// version, whose devices have no IDs. Every guest has a boot disk, so a guest with no named disk
-// must be such a guest.
+// Devices implements hypervisor.Plugger.
 func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 	names, err := g.monitor.deviceIDs(ctx)
 	if err != nil {
@@ -76,11 +74,7 @@ func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 			names[diskNode(slot)] = true
 		}
 	}
-	has := hypervisor.Devices{Disks: slots(names, diskNode, hypervisor.MaxDisks), Networks: slots(names, nicID, hypervisor.MaxNetworks)}
-	if len(has.Disks) == 0 {
-		return has, fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrOldGuest)
-	}
-	return has, nil
+	return hypervisor.Devices{Disks: slots(names, diskNode, hypervisor.MaxDisks), Networks: slots(names, nicID, hypervisor.MaxNetworks)}, nil
 }
 
 func slots(names map[string]bool, name func(int) string, limit int) (list []int) {

@@ -156,7 +156,7 @@ func (g *guest) reopenOn(ctx context.Context, d hypervisor.Disk, lower string) e
 	err := g.monitor.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{throttleNode(d, lower)}}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
 		_ = g.monitor.executeWith(ctx, "blockdev-del", map[string]string{"node-name": lower}, nil)
-		return fmt.Errorf("guest %s: %w", g.id, hypervisor.ErrOldGuest)
+		return fmt.Errorf("guest %s: reopen disk: %w: %w", g.id, hypervisor.ErrUnsupported, err)
 	}
 	return err
 }

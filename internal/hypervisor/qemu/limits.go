@@ -44,7 +44,7 @@ func (g *guest) SetLimits(ctx context.Context, s hypervisor.Limits) error {
 		"path": "/objects/" + throttleID, "property": "limits", "value": throttleLimits(s),
 	}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(derr, &refused) {
-		derr = fmt.Errorf("guest %s: set disk limits: %w", g.id, hypervisor.ErrOldGuest)
+		derr = fmt.Errorf("guest %s: set disk limits: %w: %w", g.id, hypervisor.ErrUnsupported, derr)
 	}
 	return errors.Join(err, derr)
 }

@@ -10,10 +10,7 @@ import (
 	"image/png"
 	"io"
 	"os"
-	"syscall"
 	"time"
-
-	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 const (
@@ -29,9 +26,6 @@ const (
 // Display implements hypervisor.Screen.
 func (g *guest) Display(ctx context.Context) (io.ReadWriteCloser, error) {
 	conn, err := dial(ctx, displaySocket(g.dir), g.pid)
-	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
-		return nil, fmt.Errorf("open display of guest %s: %w", g.id, hypervisor.ErrOldGuest)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("open display of guest %s: %w", g.id, err)
 	}

@@ -44,18 +44,6 @@ func TestScreen(t *testing.T) {
 	}
 }
 
-// A guest started by an older daemon has no display and returns ErrOldGuest.
-func TestNoScreen(t *testing.T) {
-	w := newFixture(t)
-	g := w.start()
-	if err := os.Remove(displaySocket(w.spec.Dir)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := g.Display(t.Context()); !errors.Is(err, hypervisor.ErrOldGuest) {
-		t.Errorf("got %v", err)
-	}
-}
-
 // Without a guest agent, agent requests fail immediately and PowerDown presses the power button.
 func TestWithoutAgent(t *testing.T) {
 	w := newFixture(t)

@@ -123,8 +123,8 @@ func (d *Disks) writeLabel(a diskEntry) error {
 	return nil
 }
 
-// readLabel reads the label in a disk's root directory. It returns nil if there is none. Older versions
-// left the file empty; then only the ID is known.
+// readLabel reads the label in a disk's root directory. It returns nil if there is none. If the
+// file was truncated to zero length, only the ID is known.
 func readLabel(root string) (*argonv1.DiskLabel, error) {
 	entries, err := os.ReadDir(root)
 	if err != nil {
@@ -193,8 +193,8 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 	for _, dir := range dirs {
 		sb, err := layer.ReadSuperblock(filepath.Join(volumes, dir))
 		switch {
-		case errors.Is(err, layer.ErrNewerFormat):
-			return nil, fmt.Errorf("replica %s: %w: upgrade this server first", dir, err)
+		case errors.Is(err, layer.ErrFormat):
+			return nil, fmt.Errorf("replica %s: %w", dir, err)
 		case err != nil || dir != fmt.Sprintf("%s/%d", sb.VolumeID, sb.ReplicaID):
 			continue
 		case sb.ClusterID != d.owner.ClusterID:

@@ -98,7 +98,7 @@ func TestDiskMovesToAnotherServer(t *testing.T) {
 	}
 }
 
-func TestDiskOfAnOlderVersionIsRecognised(t *testing.T) {
+func TestDiskWithoutLabelIsRecognised(t *testing.T) {
 	root, recorded := diskWithReplica(t, t.TempDir(), Owner{"C", "S"})
 	label := filepath.Join(root, labelPrefix+recorded.GetId())
 	for _, c := range []struct {

@@ -187,8 +187,7 @@ func (d *Disks) nameFor(label *argonv1.DiskLabel, recorded []*argonv1.Disk) stri
 	last := d.list.Count
 	for _, r := range recorded {
 		listed := slices.ContainsFunc(d.list.Disks, func(a diskEntry) bool { return a.Name == r.GetName() })
-		same := r.GetId() == label.GetId() && r.GetId() != "" ||
-			r.GetId() == "" && r.GetName() == label.GetName() && label.GetServerId() == d.owner.ServerID // a record from before disks had IDs
+		same := r.GetId() == label.GetId() && r.GetId() != ""
 		if same && !listed && diskNumber(r.GetName()) > 0 {
 			return r.GetName()
 		}

@@ -141,7 +141,7 @@ func emptyLayer(fs FS, dir string, number uint32, sb Superblock, boot func() uin
 	if err != nil {
 		return nil, err
 	}
-	t := newTable(nil, data, regions(sb.Size, sb.RegionSize), false, boot)
+	t := newTable(nil, data, regions(sb.Size, sb.RegionSize), boot)
 	if t.file, err = emptyFile(fs, path.Join(dir, tableName(number)), t.fileSize()); err != nil {
 		return nil, errors.Join(err, data.Close())
 	}
@@ -241,7 +241,7 @@ func (f *Files) openLayer(sb Superblock, e Entry) (*layerFiles, error) {
 	if err != nil {
 		return nil, errors.Join(err, data.Close())
 	}
-	l := &layerFiles{data: data, table: newTable(file, data, regions(sb.Size, sb.RegionSize), e.OldTable, f.bootNumber)}
+	l := &layerFiles{data: data, table: newTable(file, data, regions(sb.Size, sb.RegionSize), f.bootNumber)}
 	last := make([]byte, 1)
 	if _, err := data.ReadAt(last, int64(sb.Size)-1); err != nil {
 		return nil, errors.Join(fmt.Errorf("data file of layer %d is shorter than %d bytes: %w", e.Number, sb.Size, err), l.close())
@@ -329,7 +329,7 @@ func ReadSuperblock(dir string) (Superblock, error) {
 func readSuperblock(block io.ReaderAt) (Superblock, error) {
 	var best Superblock
 	found := false
-	var newer error
+	var formatErr error
 	for i := range int64(2) {
 		b := make([]byte, BlockSize)
 		if _, err := block.ReadAt(b, i*BlockSize); err != nil {
@@ -337,14 +337,14 @@ func readSuperblock(block io.ReaderAt) (Superblock, error) {
 		}
 		sb, err := Parse(b)
 		switch {
-		case errors.Is(err, ErrNewerFormat):
-			newer = err
+		case errors.Is(err, ErrFormat):
+			formatErr = err
 		case err == nil && (!found || sb.Sequence > best.Sequence):
 			best, found = sb, true
 		}
 	}
-	if newer != nil {
-		return best, newer
+	if formatErr != nil {
+		return best, formatErr
 	}
 	if !found {
 		return best, ErrNoSuperblock

@@ -110,7 +110,10 @@ func TestSuperblockOffsets(t *testing.T) {
 	}
 }
 
-func TestNewerFormatIsLeftAlone(t *testing.T) {
+func TestNewerFormatIsLeftAlone(t *testing.T) { testFormatIsLeftAlone(t, 99) }
+func TestOlderFormatIsLeftAlone(t *testing.T) { testFormatIsLeftAlone(t, 1) }
+
+func testFormatIsLeftAlone(t *testing.T, version uint32) {
 	dir := filepath.Join(t.TempDir(), "v", "1")
 	if err := layer.Create(layer.OS{}, dir, testSuperblock()); err != nil {
 		t.Fatal(err)
@@ -121,13 +124,13 @@ func TestNewerFormatIsLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	block := b[:layer.BlockSize]
-	binary.LittleEndian.PutUint32(block[8:], 99)
+	binary.LittleEndian.PutUint32(block[8:], version)
 	sum := crc32.Checksum(block[:layer.BlockSize-4], crc32.MakeTable(crc32.Castagnoli))
 	binary.LittleEndian.PutUint32(block[layer.BlockSize-4:], sum)
 	if err := os.WriteFile(file, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := layer.Open(layer.OS{}, dir, "b", nil); !errors.Is(err, layer.ErrNewerFormat) {
+	if _, err := layer.Open(layer.OS{}, dir, "b", nil); !errors.Is(err, layer.ErrFormat) {
 		t.Errorf("got %v", err)
 	}
 	if now, err := os.ReadFile(file); err != nil || !bytes.Equal(now, b) {

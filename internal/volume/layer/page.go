@@ -22,11 +22,6 @@ const (
 	// Offsets within a sector, after the stamps.
 	offHeld, offSeq, offSectorSum = rowsPerSector * 8, rowsPerSector * 10, sectorSize - 4
 
-	// Layout of version 1.
-	oldTableMagic                       = "ARGONTB1"
-	offOldPage, offOldSeq, offOldStamps = 8, 16, 32
-	oldRowsPerPage                      = (offSum - offOldStamps) / 8
-
 	// A provisional copy of a page is valid only until the next reboot. Its sequence field has the
 	// highest bit set, followed by the number of the boot in which it is valid and then the
 	// sequence number.
@@ -136,44 +131,4 @@ func marshalPage(b []byte, page int, seq sequence, rows []row) {
 		binary.LittleEndian.PutUint64(sector[offSeq:], seq.marshal())
 		binary.LittleEndian.PutUint32(sector[offSectorSum:], sectorSum(sector, page, s))
 	}
-}
-
-// parseOldPair is like parsePair for a version 1 table, which has only stamps and one checksum per
-// page. A page with no intact copy counts as one damaged sector.
-func parseOldPair(pair []byte, page int, upTo uint64, rows []row) (state pairState) {
-	clear(rows)
-	for i := range rows {
-		rows[i].held = allHeld
-	}
-	for copyOf := range 2 {
-		b := pair[copyOf*BlockSize : (copyOf+1)*BlockSize]
-		n := binary.LittleEndian.Uint64(b[offOldSeq:])
-		if string(b[:len(oldTableMagic)]) != oldTableMagic || n <= state.seq || n > upTo ||
-			binary.LittleEndian.Uint64(b[offOldPage:]) != uint64(page) ||
-			binary.LittleEndian.Uint32(b[offSum:]) != crc32.Checksum(b[:offSum], castagnoli) {
-			continue
-		}
-		state.seq = n
-		for i := range rows {
-			rows[i].stamp = binary.LittleEndian.Uint64(b[offOldStamps+8*i:])
-		}
-	}
-	if state.seq == 0 && !blank(pair) {
-		state.damaged = 1
-		for i := range rows {
-			rows[i].stamp = Unknown
-		}
-	}
-	return state
-}
-
-func marshalOldPage(b []byte, page int, seq uint64, rows []row) {
-	clear(b)
-	copy(b, oldTableMagic)
-	binary.LittleEndian.PutUint64(b[offOldPage:], uint64(page))
-	binary.LittleEndian.PutUint64(b[offOldSeq:], seq)
-	for i, r := range rows {
-		binary.LittleEndian.PutUint64(b[offOldStamps+8*i:], r.stamp)
-	}
-	binary.LittleEndian.PutUint32(b[offSum:], crc32.Checksum(b[:offSum], castagnoli))
 }

@@ -92,26 +92,11 @@ func TestMisplacedPage(t *testing.T) {
 func FuzzParsePair(f *testing.F) {
 	pair := make([]byte, pairSize)
 	marshalPage(pair, 0, sequence{number: 2}, make([]row, rowsPerPage))
-	f.Add(pair, false)
-	old := make([]byte, pairSize)
-	marshalOldPage(old, 0, 2, make([]row, oldRowsPerPage))
-	f.Add(old, true)
-	f.Fuzz(func(t *testing.T, b []byte, old bool) {
+	f.Add(pair)
+	f.Fuzz(func(t *testing.T, b []byte) {
 		pair := make([]byte, pairSize)
 		copy(pair, b)
 		again := make([]byte, BlockSize)
-		if old {
-			rows := make([]row, oldRowsPerPage)
-			if state := parseOldPair(pair, 0, math.MaxUint64, rows); state.seq > 0 && state.damaged > 0 {
-				t.Error("an intact page is reported as damaged")
-			} else if state.seq > 0 {
-				marshalOldPage(again, 0, state.seq, rows)
-				if is := parseOldPair(append(again, make([]byte, BlockSize)...), 0, state.seq, rows); is.damaged > 0 {
-					t.Error("parsed rows do not round-trip")
-				}
-			}
-			return
-		}
 		rows := make([]row, rowsPerPage)
 		if state := parsePair(pair, 0, math.MaxUint64, 0, rows); state.damaged == 0 {
 			marshalPage(again, 0, sequence{number: 1}, rows)

@@ -59,7 +59,7 @@ func (f *Files) recordWrite(r *request) *recentWrites {
 // stampRecent stamps the regions that are likely to be written soon. It considers only regions on
 // the table page that the request has to write anyway.
 func (b *batch) stampRecent(r *request) {
-	own, perPage := int(r.off/b.g.region), b.into.table.perPage()
+	own, perPage := int(r.off/b.g.region), rowsPerPage
 	// Stamp only regions that are written in place, because only those writes wait for a sync.
 	// These regions have already changed since the last snapshot, so the extra stamps do not
 	// enlarge an incremental export.

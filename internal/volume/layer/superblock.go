@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// FormatVersion is the on-disk format that this package writes. It can also read version 1.
+// FormatVersion is the on-disk format that this package reads and writes.
 const FormatVersion = 2
 
 // RegionSize is the default granularity of change tracking, in bytes. An existing replica uses the
@@ -71,8 +71,6 @@ type Entry struct {
 	Snapshot uint32
 	// Generation and Size are those of the volume when the snapshot was taken.
 	Generation, Size uint64
-	// OldTable is set if the layer's table has the version 1 format.
-	OldTable bool
 }
 
 // BaseRef identifies a replica's base: an image, another volume's snapshot, or nothing.
@@ -89,28 +87,26 @@ const MaxLayers = 128
 var (
 	// ErrNoSuperblock indicates that a block is damaged or is not a superblock.
 	ErrNoSuperblock = errors.New("no valid superblock")
-	// ErrNewerFormat indicates that a newer version of argon wrote the superblock.
-	ErrNewerFormat = errors.New("written by a newer version of argon")
+	// ErrFormat indicates that the superblock is intact, but has another format version.
+	ErrFormat = errors.New("unsupported format")
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Offsets within a superblock. All integers are little-endian.
 const (
-	offMagic, offVersion, offRegion        = 0, 8, 12
-	offSequence, offCluster, offVol        = 16, 24, 56
-	offReplica, offHealth, offClean        = 88, 92, 93
-	offSize, offSealed, offIncarn          = 96, 104, 112
-	offGeneration, offBoot                 = 120, 128
-	offLayers, offBoots                    = 168, 172
-	offOldLayer                            = 176 // version 1 only
-	offBaseImage, offBaseVolume            = 176, 208
-	offBaseSnap, offBaseSize               = 240, 248
-	offEntries, entrySize, offSum          = 256, 28, BlockSize - 4
-	entNumber, entSnap, entGen             = 0, 4, 8
-	entBytes, entFlags                     = 16, 24
-	idLen, bootLen                         = 32, 40
-	flagOldTable                    uint32 = 1
+	offMagic, offVersion, offRegion = 0, 8, 12
+	offSequence, offCluster, offVol = 16, 24, 56
+	offReplica, offHealth, offClean = 88, 92, 93
+	offSize, offSealed, offIncarn   = 96, 104, 112
+	offGeneration, offBoot          = 120, 128
+	offLayers, offBoots             = 168, 172
+	offBaseImage, offBaseVolume     = 176, 208
+	offBaseSnap, offBaseSize        = 240, 248
+	offEntries, entrySize, offSum   = 256, 28, BlockSize - 4
+	entNumber, entSnap, entGen      = 0, 4, 8
+	entBytes                        = 16
+	idLen, bootLen                  = 32, 40
 )
 
 // Marshal encodes the superblock.
@@ -161,9 +157,6 @@ func (e Entry) put(b []byte) {
 	binary.LittleEndian.PutUint32(b[entSnap:], e.Snapshot)
 	binary.LittleEndian.PutUint64(b[entGen:], e.Generation)
 	binary.LittleEndian.PutUint64(b[entBytes:], e.Size)
-	if e.OldTable {
-		binary.LittleEndian.PutUint32(b[entFlags:], flagOldTable)
-	}
 }
 
 func parseEntry(b []byte) Entry {
@@ -172,7 +165,6 @@ func parseEntry(b []byte) Entry {
 		Snapshot:   binary.LittleEndian.Uint32(b[entSnap:]),
 		Generation: binary.LittleEndian.Uint64(b[entGen:]),
 		Size:       binary.LittleEndian.Uint64(b[entBytes:]),
-		OldTable:   binary.LittleEndian.Uint32(b[entFlags:])&flagOldTable != 0,
 	}
 }
 
@@ -184,8 +176,8 @@ func Parse(b []byte) (Superblock, error) {
 		return s, ErrNoSuperblock
 	}
 	version := binary.LittleEndian.Uint32(b[offVersion:])
-	if version == 0 || version > FormatVersion {
-		return s, fmt.Errorf("unsupported format %d (want at most %d): install a newer argon: %w", version, FormatVersion, ErrNewerFormat)
+	if version != FormatVersion {
+		return s, fmt.Errorf("%w %d (want %d): install the version of argon that wrote the replica", ErrFormat, version, FormatVersion)
 	}
 	s = Superblock{
 		Sequence:    binary.LittleEndian.Uint64(b[offSequence:]),
@@ -203,12 +195,8 @@ func Parse(b []byte) (Superblock, error) {
 		Boots:       binary.LittleEndian.Uint32(b[offBoots:]),
 	}
 	layers := binary.LittleEndian.Uint32(b[offLayers:])
-	if s.Health < wire.Good || s.Health > wire.Failed || layers == 0 || layers > MaxLayers || version == 1 && layers != 1 {
+	if s.Health < wire.Good || s.Health > wire.Failed || layers == 0 || layers > MaxLayers {
 		return s, ErrNoSuperblock
-	}
-	if version == 1 {
-		s.Layers = []Entry{{Number: binary.LittleEndian.Uint32(b[offOldLayer:]), OldTable: true}}
-		return s, nil
 	}
 	s.Base = BaseRef{
 		Image:    cString(b[offBaseImage : offBaseImage+idLen]),
@@ -227,7 +215,7 @@ func (s Superblock) check() error {
 	numbers, snapshots := map[uint32]bool{}, map[uint32]bool{}
 	for i, e := range s.Layers {
 		top := i == len(s.Layers)-1
-		if numbers[e.Number] || e.Snapshot != 0 && (top || snapshots[e.Snapshot]) || e.OldTable && (i > 0 || s.Base != BaseRef{}) {
+		if numbers[e.Number] || e.Snapshot != 0 && (top || snapshots[e.Snapshot]) {
 			return ErrNoSuperblock
 		}
 		numbers[e.Number], snapshots[e.Snapshot] = true, true

@@ -24,7 +24,6 @@ type table struct {
 	file    File
 	data    File          // the layer's data file
 	boot    func() uint64 // current boot number; 0 disables provisional pages
-	old     bool          // version 1 format, in which every block is held
 	hooks   Hooks
 	regions int
 
@@ -50,23 +49,16 @@ func regions(size uint64, regionSize uint32) int {
 }
 
 // newTable returns a table for a zero-filled file, or for an existing file that load will read.
-func newTable(file, data File, regions int, old bool, boot func() uint64) *table {
-	t := &table{file: file, data: data, boot: boot, old: old, regions: regions, provisional: map[int]bool{}}
-	t.seqs = make([]uint64, t.pageCount(regions))
+func newTable(file, data File, regions int, boot func() uint64) *table {
+	t := &table{file: file, data: data, boot: boot, regions: regions, provisional: map[int]bool{}}
+	t.seqs = make([]uint64, pageCount(regions))
 	return t
 }
 
-func (t *table) perPage() int {
-	if t.old {
-		return oldRowsPerPage
-	}
-	return rowsPerPage
-}
-
-func (t *table) pageCount(regions int) int { return (regions + t.perPage() - 1) / t.perPage() }
+func pageCount(regions int) int { return (regions + rowsPerPage - 1) / rowsPerPage }
 
 // fileSize returns the size of the table file in bytes.
-func (t *table) fileSize() int64 { return int64(t.pageCount(t.regions)) * pairSize }
+func (t *table) fileSize() int64 { return int64(pageCount(t.regions)) * pairSize }
 
 // load reads the table at open and calls found for each row of each written page. It returns the
 // number of damaged sectors.
@@ -86,7 +78,7 @@ func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 // rows calls found for each region in a written page, starting at region first, until found returns
 // false.
 func (t *table) rows(first int, found func(region int, r row) bool) error {
-	_, err := t.scan(first/t.perPage(), 0, func(page int, _ pairState, rows []row) bool {
+	_, err := t.scan(first/rowsPerPage, 0, func(page int, _ pairState, rows []row) bool {
 		return t.each(page, rows, func(region int, r row) bool { return region < first || found(region, r) })
 	})
 	return err
@@ -94,7 +86,7 @@ func (t *table) rows(first int, found func(region int, r row) bool) error {
 
 func (t *table) each(page int, rows []row, found func(region int, r row) bool) bool {
 	for i, r := range rows {
-		if region := page*t.perPage() + i; region < t.regions && !found(region, r) {
+		if region := page*rowsPerPage + i; region < t.regions && !found(region, r) {
 			return false
 		}
 	}
@@ -132,10 +124,7 @@ func (t *table) page(page int, upTo uint64) (rows []row, state pairState, err er
 	if _, err := t.file.ReadAt(pair, int64(page)*pairSize); err != nil {
 		return nil, state, fmt.Errorf("read layer table page %d: %w", page, err)
 	}
-	rows = make([]row, t.perPage())
-	if t.old {
-		return rows, parseOldPair(pair, page, upTo, rows), nil
-	}
+	rows = make([]row, rowsPerPage)
 	return rows, parsePair(pair, page, upTo, t.boot(), rows), nil
 }
 
@@ -165,7 +154,7 @@ func (t *table) stamps() func(region int) (uint64, error) {
 	at := -1
 	var rows []row
 	return func(region int) (uint64, error) {
-		page := region / t.perPage()
+		page := region / rowsPerPage
 		if page != at {
 			t.pages.RLock()
 			defer t.pages.RUnlock()
@@ -175,7 +164,7 @@ func (t *table) stamps() func(region int) (uint64, error) {
 			}
 			at = page
 		}
-		return rows[region%t.perPage()].stamp, nil
+		return rows[region%rowsPerPage].stamp, nil
 	}
 }
 
@@ -189,7 +178,7 @@ func (t *table) apply(marks []mark) error {
 	}
 	// Provisional entries on the same pages become durable too, so sync their data first.
 	for _, m := range marks {
-		if t.provisional[m.region/t.perPage()] {
+		if t.provisional[m.region/rowsPerPage] {
 			if t.err = t.syncContent(); t.err != nil {
 				return t.err
 			}
@@ -281,14 +270,14 @@ func (t *table) write(marks []mark, boot uint64) error {
 // written.
 func (t *table) writePages(marks []mark, boot uint64) (done []pageUndo, err error) {
 	for len(marks) > 0 {
-		page := marks[0].region / t.perPage()
+		page := marks[0].region / rowsPerPage
 		rows, _, err := t.page(page, t.seqs[page])
 		if err != nil {
 			return done, err
 		}
 		was := pageUndo{page, slices.Clone(rows)}
-		for len(marks) > 0 && marks[0].region/t.perPage() == page {
-			r := &rows[marks[0].region%t.perPage()]
+		for len(marks) > 0 && marks[0].region/rowsPerPage == page {
+			r := &rows[marks[0].region%rowsPerPage]
 			r.stamp = max(r.stamp, marks[0].stamp)
 			r.held = r.held&^marks[0].clear | marks[0].set
 			marks = marks[1:]
@@ -319,11 +308,7 @@ func (t *table) writePage(page int, rows []row, seq sequence) error {
 	t.pages.Lock()
 	defer t.pages.Unlock()
 	b := make([]byte, BlockSize)
-	if t.old {
-		marshalOldPage(b, page, seq.number, rows)
-	} else {
-		marshalPage(b, page, seq, rows)
-	}
+	marshalPage(b, page, seq, rows)
 	n, err := t.file.WriteAt(b, int64(page)*pairSize+int64(seq.number%2)*BlockSize)
 	if n > 0 {
 		t.seqs[page] = seq.number
@@ -343,7 +328,7 @@ func (t *table) writePage(page int, rows []row, seq sequence) error {
 func (t *table) resize(regions int) error {
 	t.pages.Lock()
 	defer t.pages.Unlock()
-	pages := t.pageCount(regions)
+	pages := pageCount(regions)
 	if err := t.file.Truncate(int64(pages) * pairSize); err != nil {
 		return fmt.Errorf("extend layer table: %w", err)
 	}

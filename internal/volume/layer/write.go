@@ -341,7 +341,7 @@ func (b *batch) write() error {
 // which the newest group already holds blocks. Those blocks are written in place, so the region's
 // stamp must be durable first.
 func (b *batch) canDefer(marks []mark) bool {
-	if b.into.table.old || b.into.table.boot() == 0 || b.c.where == nil {
+	if b.into.table.boot() == 0 || b.c.where == nil {
 		return false
 	}
 	for _, m := range marks {

@@ -28,8 +28,8 @@ const (
 
 // replicaConn is one connection of a session with a remote replica.
 type replicaConn struct {
-	// session is the replica's ID for the session. It is 0 for older replicas, which support
-	// neither additional nor idle connections.
+	// session is the replica's ID for the session. It is 0 if this server may only seal the
+	// replica, which then closes the connection.
 	session uint64
 	// load is the total data size of the outstanding messages, in bytes.
 	load atomic.Int64
@@ -225,7 +225,7 @@ func (l *replicaConn) timedOut() bool {
 func (l *replicaConn) tryIdle() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.used || l.session == 0 || len(l.pending) > 0 {
+	if l.used || len(l.pending) > 0 {
 		l.used = false
 		return false
 	}

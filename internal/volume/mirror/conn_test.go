@@ -41,38 +41,35 @@ func (e *echo) connect(context.Context) (net.Conn, error) {
 }
 
 // All idle links to a server together send only as many pings as one link would, and each still
-// detects a silent server. A replica of an older version disconnects an idle primary, so every link
-// to such a replica keeps pinging.
+// detects a silent server.
 func TestIdleLinks(t *testing.T) {
-	const volumes = 20
-	for session, want := range map[uint64]int32{7: 10, 0: 100 * volumes} {
-		synctest.Test(t, func(t *testing.T) {
-			e := &echo{session: session}
-			remote := &mirror.Remote{Connect: e.connect}
-			var links []mirror.Link
-			for range volumes {
-				l, _, err := remote.Link(t.Context(), greeting)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer l.Close(false)
-				links = append(links, l)
+	const volumes, want = 20, 10
+	synctest.Test(t, func(t *testing.T) {
+		e := &echo{session: 7}
+		remote := &mirror.Remote{Connect: e.connect}
+		var links []mirror.Link
+		for range volumes {
+			l, _, err := remote.Link(t.Context(), greeting)
+			if err != nil {
+				t.Fatal(err)
 			}
-			time.Sleep(5500 * time.Millisecond)
-			e.pings.Store(0)
-			if time.Sleep(100 * time.Second); e.pings.Load() != want {
-				t.Errorf("%d pings in 100 s, want %d", e.pings.Load(), want)
-			}
-			e.mute.Store(true)
-			began := time.Now()
-			for _, l := range links {
-				<-l.Done()
-			}
-			if took := time.Since(began); took > 16*time.Second {
-				t.Errorf("links took %s to fail", took)
-			}
-		})
-	}
+			defer l.Close(false)
+			links = append(links, l)
+		}
+		time.Sleep(5500 * time.Millisecond)
+		e.pings.Store(0)
+		if time.Sleep(100 * time.Second); e.pings.Load() != want {
+			t.Errorf("%d pings in 100 s, want %d", e.pings.Load(), want)
+		}
+		e.mute.Store(true)
+		began := time.Now()
+		for _, l := range links {
+			<-l.Done()
+		}
+		if took := time.Since(began); took > 16*time.Second {
+			t.Errorf("links took %s to fail", took)
+		}
+	})
 }
 
 // Sustained I/O opens additional connections in the same session. Data written on one connection is

@@ -102,6 +102,7 @@ func (l *remoteLink) bulkConn() *replicaConn {
 	if len(l.extra) > 0 {
 		best = slices.MinFunc(l.extra, func(a, b *replicaConn) int { return cmp.Compare(a.load.Load(), b.load.Load()) })
 	}
+	// Joining session 0 would seal the replica again, and so end the current session.
 	if best.load.Load() >= saturatedBytes && len(l.extra) < l.remote.ExtraConns && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
 		l.joining = true
 		l.wg.Go(l.join)
@@ -114,7 +115,7 @@ func (l *remoteLink) join() {
 	ctx, cancel := context.WithTimeout(l.ctx, dialTimeout)
 	defer cancel()
 	conn, _, err := l.open(ctx, l.first.session)
-	if err == nil && conn.session != l.first.session { // the replica is now served by an older version
+	if err == nil && conn.session != l.first.session { // the connection did not join the session
 		conn.close(false)
 		err = wire.ErrSessionOver
 	}

@@ -159,7 +159,7 @@ func (s *Store) adopt(volumeID, name string) error {
 	}
 	r, err := s.open(dir)
 	switch {
-	case errors.Is(err, ErrForeign), errors.Is(err, layer.ErrNewerFormat):
+	case errors.Is(err, ErrForeign), errors.Is(err, layer.ErrFormat):
 		return err
 	case err != nil:
 		s.opts.Log.Error("failed to open replica; treating it as lost", "volume", volumeID, "replica", id, "err", err)

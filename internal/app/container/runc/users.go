@@ -27,8 +27,6 @@ const (
 	firstUser  = 0x7100_0000
 	userRanges = (0x8000_0000 - firstUser) / RangeSize
 	// sandboxRanges is the number of ranges at the start that are reserved for package sandbox.
-	// They still count in the numbering of ranges, because containers started by an earlier version
-	// hold locks by range number.
 	sandboxRanges = 256
 )
 

@@ -186,7 +186,7 @@ func (s Images) GetImage(ctx context.Context, req *argonv1.GetImageRequest) (*ar
 	return &argonv1.GetImageResponse{Image: redactSource(i)}, nil
 }
 
-// redactSource hides the credentials that earlier versions stored in an image's source URL.
+// redactSource hides any credentials in an image's source URL, in case a record holds them.
 func redactSource(i *argonv1.Image) *argonv1.Image {
 	if source := fetch.Redact(i.GetSource()); source != i.GetSource() {
 		i = proto.CloneOf(i)

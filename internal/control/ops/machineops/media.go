@@ -27,8 +27,7 @@ func onlyDisks(st *catalog.State, ids []string) []string {
 	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return st.Volumes.Get(id).GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED })
 }
 
-// addStateVolumes creates any firmware and TPM state volumes that the machine lacks. An older UEFI
-// machine that has no firmware volume starts with default firmware settings on every boot.
+// addStateVolumes creates any firmware and TPM state volumes that the machine lacks.
 func addStateVolumes(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, first *argonv1.Volume) error {
 	for _, medium := range hardware.Stores(m.GetSpec()) {
 		if mediumOf(st, m, medium) != nil {

@@ -92,7 +92,7 @@ func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
 	is := ops.Resource{Kind: "machine", Name: name}
 	if len(had) == 0 { // QEMU chose the MAC address of the only NIC
-		return ops.Errorf(ops.ReasonRunning, "%s: its virtual hardware predates NIC hot-plug, so NICs cannot change while it is running", is).
+		return ops.Errorf(ops.ReasonRunning, "%s: its record lists no NIC, so NICs cannot change while it is running", is).
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	}
 	var busy []string
