@@ -5,6 +5,7 @@
 //   - identity: the server's files and the addresses of its peers
 //   - etcd, access and maintenance: the embedded etcds, their access control and their quotas
 //   - admission and discovery: join tokens, joining, and finding servers that have moved
+//   - enrollment: Init, Join and address changes on a running server; it drives Member for the daemon
 //   - membership: which servers vote
 //   - lease: the server's lease and leader election
 //   - recovery: backup, restore and recovery from the loss of quorum

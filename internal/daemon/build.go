@@ -133,7 +133,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.replicas = m.disks.Replicas()
 	guestPorts := publish.NewGuests(id)
 	m.ports = s.newPorts(m, guestPorts)
-	m.networks = agentnetwork.New(id, s.Address, s.paths.wireguardKey(), m.view, s.nics, s.Log)
+	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{
@@ -176,7 +176,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.disks.OnFound(m.agent.ReplicaFound)
 	m.appEtcd = func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }
 	m.apps = app.NewServices(app.Options{
-		ServerID: id, ClusterID: clusterID, Address: s.Address, View: m.view, Peers: m.peers, Keys: m.secrets.Keys(), Etcd: m.appEtcd,
+		ServerID: id, ClusterID: clusterID, Address: s.enrollment.Address(), View: m.view, Peers: m.peers, Keys: m.secrets.Keys(), Etcd: m.appEtcd,
 		PeerTLS: s.member.PeerTLS, Pending: s.member.Pending(), HasConfinedCertificate: s.member.Confined, Log: s.Log,
 	})
 	m.data = s.newDataPort(m, clusterID)
@@ -190,7 +190,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 // newPorts constructs the component that serves published ports.
 func (s *server) newPorts(m *memberParts, guestPorts *publish.Guests) *network.Ports {
 	return network.NewPorts(network.Options{
-		Address: s.Address, ServerID: s.member.ID(),
+		Address: s.enrollment.Address(), ServerID: s.member.ID(),
 		Published: func() ([]network.Publication, <-chan struct{}) {
 			changed := m.view.ChangedAmong(catalog.KindMachine)
 			return publish.Publications(m.view.State()), changed

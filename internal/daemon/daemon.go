@@ -5,23 +5,19 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"log/slog"
-	"net/http"
 	"path/filepath"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/agent/storage"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster"
-	"github.com/argon-cluster/argon/internal/cluster/dataport"
-	"github.com/argon-cluster/argon/internal/cluster/discovery"
+	"github.com/argon-cluster/argon/internal/cluster/enrollment"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/control/ops"
@@ -32,7 +28,6 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/rpc"
-	"github.com/argon-cluster/argon/internal/rpc/backend"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
@@ -132,14 +127,14 @@ func Run(ctx context.Context, o Options) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	s := &server{
-		explicitAddress: g.explicitAddress, restart: func() { end(ErrRestart) },
 		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
-		metrics:   metrics.New(o.Version, o.Log),
-		listening: make(chan struct{}), configured: make(chan struct{}), ready: make(chan struct{}), stopped: make(chan struct{}),
+		metrics: metrics.New(o.Version, o.Log),
+		ready:   make(chan struct{}), stopped: make(chan struct{}),
 	}
-	if s.member.Configured() {
-		close(s.configured)
-	}
+	s.enrollment = enrollment.New(enrollment.Options{
+		Member: s.member, Address: o.Address, ExplicitAddress: g.explicitAddress, Listen: s.listenAt,
+		Ready: s.ready, Stopped: s.stopped, Restart: func() { end(ErrRestart) }, Log: o.Log,
+	})
 	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, StateFile: s.paths.nics(), Log: o.Log})
 	if err := s.nics.Restore(ctx); err != nil {
 		o.Log.Error("failed to restore NIC configuration", "err", err)
@@ -163,21 +158,16 @@ type server struct {
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	nics      *hostnic.NICs
-	// These channels mark the stages of the server's lifecycle. listening is closed once the ports
-	// are open, and configured once the server belongs to a cluster. ready is closed once the
-	// member components are available, and stopped once they have stopped or failed to start.
-	listening, configured, ready, stopped chan struct{}
-	ports                                 *listeners // valid once listening is closed
-	// explicitAddress is the address that the server was started with, or empty if none was given.
-	// restart stops this daemon so that the supervisor starts a new one.
-	explicitAddress string
-	restart         func()
+	// enrollment holds the listeners and the server's address, which Options.Address lacks if Init
+	// or Join chose it.
+	enrollment *enrollment.Enrollment
+	// ready is closed once the member components are available, and stopped once they have stopped
+	// or failed to start.
+	ready, stopped chan struct{}
 
-	// configuring serializes Init and Join.
-	configuring sync.Mutex
-	mu          sync.Mutex
-	parts       *ops.Parts
-	peers       rpc.Peers
+	mu    sync.Mutex
+	parts *ops.Parts
+	peers rpc.Peers
 }
 
 // run serves until ctx is done. It opens every port first, so that a port in use is reported at
@@ -188,18 +178,10 @@ func (s *server) run(ctx context.Context) error {
 		return err
 	}
 	defer admin.Close()
-	if s.Address != "" {
-		ports, err := s.listenAt(ctx, s.Address)
-		if err != nil {
-			return err
-		}
-		s.setListeners(ports)
+	if err := s.enrollment.Open(ctx); err != nil {
+		return err
 	}
-	defer func() {
-		if chans.IsClosed(s.listening) {
-			s.ports.close()
-		}
-	}()
+	defer s.enrollment.Close()
 
 	handler := rpc.New(s, s.Log).Handler()
 	g, ctx := errgroup.WithContext(ctx)
@@ -207,25 +189,26 @@ func (s *server) run(ctx context.Context) error {
 	g.Go(func() error { return serve(ctx, newHTTPServer(rpc.ForSocket(handler), s.Log), admin) })
 	g.Go(func() error {
 		select {
-		case <-s.listening:
-			s.Log.Info("serving", "address", s.ports.api.Addr().String())
-			return serve(ctx, s.newAPIServer(handler), tls.NewListener(s.member.Pending().Listener(s.ports.api), s.publicTLS()))
+		case <-s.enrollment.Listening():
+			api := s.enrollment.Listeners().API
+			s.Log.Info("serving", "address", api.Addr().String())
+			return serve(ctx, s.newAPIServer(handler), tls.NewListener(s.member.Pending().Listener(api), s.publicTLS()))
 		case <-ctx.Done():
 			return nil
 		}
 	})
 	g.Go(func() error {
 		select {
-		case <-s.configured:
+		case <-s.enrollment.Configured():
 			defer close(s.stopped)
-			return s.runMember(ctx, s.ports.data)
+			return s.runMember(ctx, s.enrollment.Listeners().Data)
 		case <-ctx.Done():
 			return nil
 		}
 	})
 	s.Log.Info("serving", "socket", s.paths.adminSocket(), "dir", s.Dir)
 	g.Go(func() error { return s.reportCondition(ctx) })
-	if !chans.IsClosed(s.configured) {
+	if !chans.IsClosed(s.enrollment.Configured()) {
 		if err := s.Supervisor.Ready(ctx); err != nil {
 			s.Log.Error("failed to notify supervisor of readiness", "err", err)
 		}
@@ -240,7 +223,7 @@ func (s *server) publicTLS() *tls.Config {
 		NextProtos: []string{"h2", "http/1.1"},
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			select {
-			case <-s.configured:
+			case <-s.enrollment.Configured():
 				return s.member.ServerTLS(tls.VerifyClientCertIfGiven, "h2", "http/1.1"), nil
 			default:
 				return nil, errors.New("this server is not part of a cluster yet")
@@ -263,120 +246,4 @@ func (s *server) identify(state tls.ConnectionState) (ops.Caller, error) {
 		c.Kind = ops.Monitor
 	}
 	return c, nil
-}
-
-// Version implements rpc.Local.
-func (s *server) Version() string { return s.Options.Version }
-
-// LogDir implements rpc.Local.
-func (s *server) LogDir() string { return LogDir(s.paths.dir) }
-
-// Metrics implements rpc.Local.
-func (s *server) Metrics() http.Handler { return s.metrics.Handler(s.member.RunsEtcd) }
-
-// Parts implements rpc.Local.
-func (s *server) Parts() *ops.Parts {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.parts
-}
-
-// Peers implements rpc.Local.
-func (s *server) Peers() rpc.Peers {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.peers
-}
-
-const waitingForQuorum = "waiting for quorum; start the other voters"
-
-// Condition implements rpc.Local.
-func (s *server) Condition() (state argonv1.ClusterState, detail string) {
-	switch {
-	case !chans.IsClosed(s.configured):
-		return argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED, ""
-	case !chans.IsClosed(s.ready):
-		return argonv1.ClusterState_CLUSTER_STATE_STARTING, "this server is " + waitingForQuorum
-	}
-	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
-}
-
-// applyMembership calls do, which performs the Init or Join on behalf of configure. It first opens
-// the ports, so that they are listening before the server's address is announced to other servers.
-// The caller must hold s.configuring.
-func applyMembership[R any](ctx context.Context, s *server, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
-	if chans.IsClosed(s.listening) {
-		res, err := do(requested)
-		s.markConfigured()
-		return res, err
-	}
-	if requested == "" {
-		var err error
-		if requested, err = discovery.FindAddress(ctx, peerAddress); err != nil {
-			return nil, err
-		}
-	}
-	ports, err := s.listenAt(ctx, requested)
-	if err != nil {
-		return nil, err
-	}
-	res, err := do(requested)
-	if !s.member.Configured() {
-		ports.close()
-		return nil, err
-	}
-	s.Address = requested
-	s.setListeners(ports)
-	s.markConfigured()
-	return res, err
-}
-
-// markConfigured lets the member components start if the server has been admitted. A join can fail
-// after admission; the server is then a member and keeps retrying its startup.
-func (s *server) markConfigured() {
-	if s.member.Configured() && !chans.IsClosed(s.configured) {
-		close(s.configured)
-	}
-}
-
-// Init implements rpc.Local.
-func (s *server) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error) {
-	return configure(ctx, s, req.GetAddress(), "", func(address string) (*argonv1.InitResponse, error) {
-		if err := dataport.CheckAddress(ctx, req.GetDataAddress(), cmp.Or(address, s.Address)); err != nil {
-			return nil, err
-		}
-		req.Address = address
-		return s.member.Init(ctx, req)
-	})
-}
-
-// Join implements rpc.Local.
-func (s *server) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error) {
-	return configure(ctx, s, req.GetOwnAddress(), req.GetAddress(), func(address string) (*argonv1.JoinResponse, error) {
-		if err := dataport.CheckAddress(ctx, req.GetDataAddress(), cmp.Or(address, s.Address)); err != nil {
-			return nil, err
-		}
-		req.OwnAddress = address
-		res, err := s.member.Join(ctx, req)
-		return res, backend.WithRemedies(err)
-	})
-}
-
-// configure makes this server a cluster member and waits until it is ready. It uses the requested
-// address or, if that is empty, the local address on the route to the server at peerAddress.
-func configure[R any](ctx context.Context, s *server, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
-	s.configuring.Lock()
-	defer s.configuring.Unlock()
-	res, err := applyMembership(ctx, s, requested, peerAddress, do)
-	if err != nil {
-		return nil, err
-	}
-	select {
-	case <-s.ready:
-		return res, nil
-	case <-s.stopped:
-		return nil, errors.New("this server joined the cluster but then stopped; check its log and start it again")
-	case <-ctx.Done():
-		return nil, fmt.Errorf("this server joined the cluster but is still starting: %w", ctx.Err())
-	}
 }

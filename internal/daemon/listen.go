@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/cluster/enrollment"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 )
 
@@ -40,11 +41,8 @@ func listenTCP(ctx context.Context, what, address string, port int) (net.Listene
 	return ln, nil
 }
 
-// listeners are a server's network listeners.
-type listeners struct{ api, data net.Listener }
-
 // listenAt opens the API and data ports at address.
-func (s *server) listenAt(ctx context.Context, address string) (*listeners, error) {
+func (s *server) listenAt(ctx context.Context, address string) (*enrollment.Listeners, error) {
 	api, err := listenTCP(ctx, "api", address, s.APIPort)
 	if err != nil {
 		return nil, err
@@ -53,18 +51,7 @@ func (s *server) listenAt(ctx context.Context, address string) (*listeners, erro
 	if err != nil {
 		return nil, errors.Join(err, api.Close())
 	}
-	return &listeners{api, data}, nil
-}
-
-// setListeners publishes the listeners so that they are served. It must be called only once.
-func (s *server) setListeners(l *listeners) {
-	s.ports = l
-	close(s.listening)
-}
-
-func (l *listeners) close() {
-	_ = l.api.Close()
-	_ = l.data.Close()
+	return &enrollment.Listeners{API: api, Data: data}, nil
 }
 
 // listenUnix creates a socket that only its owner can use. Other users can traverse the directory

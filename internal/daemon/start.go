@@ -164,7 +164,7 @@ func (s *server) reportCondition(ctx context.Context) error {
 		text  string
 		until <-chan struct{}
 	}{
-		{"serving; not part of a cluster yet: run `argon init` or `argon join`", s.configured},
+		{"serving; not part of a cluster yet: run `argon init` or `argon join`", s.enrollment.Configured()},
 		{"serving; " + waitingForQuorum, s.ready},
 		{"serving as a cluster member", nil},
 	} {

@@ -1,4 +1,4 @@
-package daemon
+package enrollment
 
 import (
 	"errors"
@@ -23,7 +23,7 @@ func TestHalfJoined(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &server{member: member, listening: make(chan struct{}), configured: make(chan struct{}), ready: make(chan struct{}), stopped: make(chan struct{})}
+	s := New(Options{Member: member})
 	close(s.listening)
 	failed := errors.New("catalog is not reachable yet")
 	join := func(do func() error) error {
