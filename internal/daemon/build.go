@@ -219,7 +219,7 @@ func (s *server) newTransport(m *memberParts) *transport.Transport {
 }
 
 func (s *server) candidate() leadership.Candidate {
-	return leadership.Candidate{Member: s.member, SmallCluster: s.smallCluster}
+	return leadership.Candidate{Member: s.member, Lead: s.member.Election.Lead, SmallCluster: s.smallCluster}
 }
 
 func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter {

@@ -9,7 +9,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -23,9 +22,22 @@ const (
 	eligibilityInterval = 500 * time.Millisecond
 )
 
+// Member describes the local server. *cluster.Member implements it.
+type Member interface {
+	ID() string
+	// Confined reports whether the server is denied access to the whole catalog.
+	Confined() bool
+	// KnownServers returns the number of servers that are known without reading the catalog.
+	KnownServers() int
+	// HasCatalogReplica reports whether the server has etcd data.
+	HasCatalogReplica() bool
+}
+
 // Candidate takes part in leader elections on behalf of one server.
 type Candidate struct {
-	Member *cluster.Member
+	Member Member
+	// Lead campaigns until ctx is done, and runs fn whenever this server is the leader.
+	Lead func(ctx context.Context, fn func(context.Context) error) error
 	// SmallCluster overrides the size up to which every server holds the whole catalog. Zero selects
 	// the default.
 	SmallCluster int
@@ -78,9 +90,9 @@ func (c Candidate) Run(ctx context.Context, view *catalog.View, fn func(context.
 // leadUntil campaigns until the server may no longer lead.
 func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	var watching sync.WaitGroup
 	defer watching.Wait()
+	defer cancel() // runs before Wait, so that the goroutine exits if Lead fails
 	watching.Go(func() {
 		defer cancel()
 		for c.mayLead(view.State()) && backoff.Sleep(ctx, backoff.UntilNextTick(eligibilityInterval)) == nil {
@@ -91,5 +103,5 @@ func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(co
 		return nil // ctx is done, or the server may no longer lead
 	}
 	defer release()
-	return c.Member.Election.Lead(ctx, fn)
+	return c.Lead(ctx, fn)
 }
