@@ -92,9 +92,9 @@ several), or to any server with --server and a client certificate.`,
 	}
 	flags := root.PersistentFlags()
 	flags.StringVar(&sess.Dir, "dir", "", "data directory of the local server (default $ARGON_DIR or "+client.DefaultDir+")")
-	flags.StringVar(&sess.Socket, "socket", "", "admin socket of a local server that was started with --run-dir")
+	flags.StringVar(&sess.Socket, "socket", "", "path of the local server's admin socket; needed only if the server was started with --run-dir")
 	flags.StringVar(&sess.Server, "server", "", "connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
-	flags.StringVar(&sess.Certs, "certs", "", "`DIR` with a client certificate and the list of servers (default $ARGON_CERTS or ~/.config/argon)")
+	flags.StringVar(&sess.Certs, "certs", "", "`DIR` that holds the client certificate and server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewGetCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))

@@ -28,11 +28,11 @@ type removeFlags struct {
 
 func (r *removeFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount the volume with this `NAME|PATH` and keep its data (repeatable)")
-	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this cluster `PORT[/udp]` (repeatable)")
+	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount a volume, given by its `NAME|PATH`, and keep its data (repeatable)")
+	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this `HOST_PORT[/udp]`, such as 8080 (repeatable)")
 	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME` (repeatable)")
-	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove the secret file with this `SECRET|PATH` (repeatable)")
+	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove a secret file, given by its secret's name or its path, as `SECRET|PATH` (repeatable)")
 	f.StringArrayVar(&r.envSecrets, "remove-env-secret", nil, "remove the secret environment variable with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY` (repeatable)")
 }

@@ -122,7 +122,7 @@ type input struct {
 
 func (in *input) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringArrayVarP(&in.paths, "file", "f", nil, "read documents from `FILE|DIR`, or - for standard input (repeatable)")
-	cmd.Flags().BoolVar(&in.prune, "prune", false, "include the removal of resources that match --selector and are not in the files")
+	cmd.Flags().BoolVar(&in.prune, "prune", false, "remove resources that match --selector and are not in the files")
 	cmd.Flags().StringToStringVarP(&in.selector, "selector", "l", nil, "prune only resources with the label `KEY=VALUE` (repeatable)")
 	completion.Files(cmd, "file")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {

@@ -48,7 +48,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show",
-		Short: "Show server utilization and proposed moves",
+		Short: "Show server utilization and proposed rebalancing moves",
 		Long: `Shows the utilization of each server and the proposed moves of machines and
 volume replicas. The gain of a move is how much fuller the source server is
 than the destination would be afterwards. A move that will not happen
@@ -145,7 +145,7 @@ Pinned machines are not moved.`,
 		Args:    command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	dry := cmd.Flags().Bool("dry-run", false, "show the moves without performing them")
+	dry := cmd.Flags().Bool("dry-run", false, "show the rebalancing moves without performing them")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if *dry {
 			return showBalance(ctx, sess, c, *f, true)

@@ -46,7 +46,7 @@ func createCommand(sess *session.Session) *cobra.Command {
 	size, memory, limit := cliflag.DiskSize(), cliflag.MemorySize(256<<20), cliflag.DiskSize()
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
-		Use: "create [NAME]", Short: "Create a bus",
+		Use: "create [NAME]", Short: "Create a message bus",
 		Long: `Creates a bus and its volume. Apps use the bus named "default" implicitly, and
 reach others as the JetStream domain NAME. Additional buses add capacity and
 throughput.`,
@@ -60,11 +60,11 @@ throughput.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().Var(&size, "size", "size of the bus's volume (default 10GiB)")
-	cmd.Flags().Var(&limit, "limit", "storage limit per app (default: two thirds of --size)")
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "store `N` replicas of the bus's volume")
-	cmd.Flags().Var(&memory, "memory", "memory limit of the bus process")
-	cmd.Flags().StringVar(&req.Zone, "zone", "", "run the bus only on servers in `ZONE`")
+	cmd.Flags().Var(&size, "size", "size of the message bus's volume (default 10GiB)")
+	cmd.Flags().Var(&limit, "limit", "maximum data that each app can store on the message bus (default: two thirds of --size)")
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "store `N` replicas of the message bus's volume")
+	cmd.Flags().Var(&memory, "memory", "memory limit of the message bus")
+	cmd.Flags().StringVar(&req.Zone, "zone", "", "run the message bus only on servers in `ZONE`")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = cmp.Or(append(args, bus.DefaultName)...)
 		req.SizeBytes, req.MemoryBytes, req.LimitBytes = size.Bytes, memory.Bytes, limit.Bytes
@@ -81,7 +81,7 @@ throughput.`,
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List buses", Example: "  argon bus ls", Args: command.NoArgs}
+	cmd := &cobra.Command{Use: "ls", Short: "List message buses", Example: "  argon bus ls", Args: command.NoArgs}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := buses(ctx, c)
@@ -95,7 +95,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show a bus", Example: "  argon bus show default",
+		Use: "show NAME", Short: "Show a message bus", Example: "  argon bus show default",
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, busNames),
 	}
 	f := cliflag.AddFormat(cmd)
@@ -113,13 +113,13 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	var yes confirm.Flag
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Short: "Remove buses and keep their volumes",
+		Use: "rm NAME...", Short: "Remove message buses and keep their volumes",
 		Long: `Removes buses. Each bus's volume is kept with all its messages, and a new bus
 with the same name reuses it.`,
 		Example: "  argon bus rm orders --force",
 		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, busNames),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "remove the bus even if it is running")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the message bus even if it is running")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "bus %s removed", func(name string) error {
@@ -136,7 +136,7 @@ with the same name reuses it.`,
 func runCommand(sess *session.Session) *cobra.Command {
 	limit := cliflag.DiskSize()
 	cmd := &cobra.Command{
-		Use: "run DIR", Short: "Run a bus that stores messages in a directory", Example: "  argon bus run /data", Hidden: true, Args: command.Takes("DIR"),
+		Use: "run DIR", Short: "Run a message bus that stores its data in a directory", Example: "  argon bus run /data", Hidden: true, Args: command.Takes("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return bus.Run(cmd.Context(), bus.Options{
 				Name: os.Getenv("ARGON_APP"), Dir: args[0], Limit: int64(limit.Bytes), HealthPort: bus.HealthPort,
@@ -168,7 +168,7 @@ func buses(ctx context.Context, c *client.Client) (list []*argonv1.AppView, err 
 func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.AppView, error) {
 	res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: name})
 	if err == nil && !isBus(res.GetApp()) {
-		err = fmt.Errorf("app %s is not a bus: see `argon bus ls`", name)
+		err = fmt.Errorf("app %s is not a message bus: see `argon bus ls`", name)
 	}
 	return res.GetApp(), err
 }

@@ -33,7 +33,7 @@ func AddServerFilter(sess *session.Session, cmd *cobra.Command, to *string, what
 // AddEnum adds a flag that filters a list by the values of an enum.
 func AddEnum[E protoreflect.Enum](cmd *cobra.Command, to *[]E, flag, what string) {
 	w := Enum[E]{to}
-	cmd.Flags().Var(w, flag, "list only entries that are "+what+": "+strings.Join(w.Known(), ", ")+" (repeatable)")
+	cmd.Flags().Var(w, flag, "list only entries "+what+": "+strings.Join(w.Known(), ", ")+" (repeatable)")
 	completion.Words(cmd, flag, w.Known()...)
 }
 

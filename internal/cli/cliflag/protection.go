@@ -8,12 +8,12 @@ const ProtectionFlag = "deletion-protection"
 
 // AddProtection adds --deletion-protection to a command that creates a record.
 func AddProtection(cmd *cobra.Command, protect *bool) {
-	cmd.Flags().BoolVar(protect, ProtectionFlag, false, "refuse removal until protection is disabled")
+	cmd.Flags().BoolVar(protect, ProtectionFlag, false, "protect against removal until --deletion-protection=false is set")
 }
 
 // AddProtectionChange adds --deletion-protection to a command that changes a record.
 func AddProtectionChange(cmd *cobra.Command) {
-	cmd.Flags().Bool(ProtectionFlag, false, "refuse removal; --deletion-protection=false allows it again")
+	cmd.Flags().Bool(ProtectionFlag, false, "protect against removal; --deletion-protection=false turns the protection off")
 }
 
 // ProtectionChange returns the value of --deletion-protection, or nil if it was not given.

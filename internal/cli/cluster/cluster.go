@@ -45,7 +45,7 @@ network for machines. Other servers can then join.`,
 	flags := cmd.Flags()
 	flags.StringVar(&req.ClusterName, "cluster-name", "argon", "name of the cluster")
 	server.AddJoinFlags(cmd, &req.ServerName, &req.Zone, &req.Address, &req.DataAddress, &req.Witness)
-	flags.StringSliceVar(&req.Subnets, "subnet", nil, "subnets of the network \"default\", as for network create, or \"none\" to omit that network (default: free subnets)")
+	flags.StringSliceVar(&req.Subnets, "subnet", nil, "IPv4 or IPv6 subnets of the default network, such as 10.20.0.0/16, or \"none\" to create no default network (default: free subnets)")
 	set.add(flags, settingFlags{
 		lease: record.DefaultLease, replicas: record.DefaultReplicaGrace, voters: record.DefaultVoterGrace,
 		scrub: record.DefaultScrubInterval, overcommit: record.DefaultCPUOvercommit, balance: balance.ReplicasFlag,
@@ -192,14 +192,14 @@ type settingFlags struct {
 
 // add registers the flags with the given default values.
 func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
-	flags.DurationVar(&s.lease, "lease", defaults.lease, "how long a server may run machines without renewing its lease")
+	flags.DurationVar(&s.lease, "lease", defaults.lease, "duration of a server's lease: how long it may run machines without contact with the cluster")
 	flags.DurationVar(&s.replicas, "replica-grace", defaults.replicas, "how long a replica may be unreachable before it is rebuilt elsewhere")
-	flags.DurationVar(&s.voters, "voter-grace", defaults.voters, "how long a voter may be unreachable before another server replaces it")
-	flags.DurationVar(&s.scrub, "scrub-interval", defaults.scrub, "interval between scrubs of a volume; 0 disables automatic scrubs")
+	flags.DurationVar(&s.voters, "voter-grace", defaults.voters, "how long a voter (etcd member) may be unreachable before another server replaces it")
+	flags.DurationVar(&s.scrub, "scrub-interval", defaults.scrub, "interval between scrubs (integrity checks) of each volume; 0 disables automatic scrubs")
 	flags.Uint32Var(&s.overcommit, "cpu-overcommit", defaults.overcommit, "number of vCPUs that may be allocated per physical CPU")
 	flags.Var(&s.maxImage, "max-unpacked-image", "maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
 	flags.StringVar(&s.cpu, "cpu", "auto", "CPU `MODEL` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a name such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
-	flags.StringVar(&s.balance, "balance", defaults.balance, "automatic rebalancing `MODE`: replicas, auto (replicas and machines), propose or off")
+	flags.StringVar(&s.balance, "balance", defaults.balance, "automatic rebalancing `MODE`: replicas (move replicas only), auto (move replicas and machines), propose (only suggest moves) or off")
 	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in UTC during which rebalancing may start, such as 22-6; empty means always")
 	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the allowlist of private `HOSTS` for image downloads: addresses, CIDR prefixes or names, each with an optional port")
 	flags.Var(&s.rate, "balance-rate", "average bytes per second that rebalancing may copy to one server; 0 means no limit")

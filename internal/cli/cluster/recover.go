@@ -33,7 +33,7 @@ func backupCommand(sess *session.Session) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "backup FILE|-",
-		Short: "Back up the catalog to a file",
+		Short: "Back up the catalog (the cluster's database) to a file",
 		Long: `Writes the catalog, with the records of all servers, volumes and machines, to a
 file ("-" is standard output). Volume data is not included. The file contains
 the cluster's keys: anyone who can read it can impersonate any server or
@@ -103,7 +103,7 @@ type recoverFlags struct {
 
 func (f *recoverFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.yes, "yes", "", "skip the confirmation by giving the cluster's `NAME`")
-	cmd.Flags().BoolVar(&f.votersGone, "voters-gone", false, "confirm that all voters are destroyed; required on a server that never voted")
+	cmd.Flags().BoolVar(&f.votersGone, "voters-gone", false, "confirm that all voters (etcd members) are permanently lost; required on a server that was never a voter")
 }
 
 func recoverCommand(sess *session.Session) *cobra.Command {
@@ -162,7 +162,7 @@ func recoverCluster(ctx context.Context, sess *session.Session, file string, f r
 	defer func() { err = errors.Join(err, r.Close()) }()
 	name := r.State.Cluster.GetName()
 	if f.yes != "" && f.yes != name {
-		return fmt.Errorf("not confirmed: the cluster is %q, not %q", name, f.yes)
+		return fmt.Errorf("not confirmed: the cluster's name is %q, not %q", name, f.yes)
 	}
 	if err := confirm.Ask(ctx, sess, confirm.Flag{Yes: f.yes != ""}, recoveryLines(r), name); err != nil {
 		return err

@@ -23,7 +23,7 @@ import (
 func NewStatusCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the cluster's status as this server sees it",
+		Short: "Show the cluster's status from this server's view",
 		Example: `  argon status
   argon status -o json | jq -r .state`,
 		Args: command.NoArgs,

@@ -25,7 +25,7 @@ func NewUpgradeCommand(sess *session.Session) *cobra.Command {
 func upgradeCheckCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check",
-		Short: "Check whether the next server can be upgraded",
+		Short: "Check whether it is safe to upgrade the next server",
 		Long: `Checks whether another server's daemon can be upgraded now: every server is
 alive, every volume is healthy, and there are enough voters. It prints the
 recommended order and the running versions. If the upgrade should wait, the

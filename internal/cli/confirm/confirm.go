@@ -40,7 +40,7 @@ func Ask(ctx context.Context, sess *session.Session, c Flag, lines []string, wor
 		fmt.Fprintln(sess.Err) // End the prompt's line.
 		return err
 	case typed != word:
-		return fmt.Errorf("not confirmed: %q is not %q", typed, word)
+		return fmt.Errorf("not confirmed: you typed %q instead of %q", typed, word)
 	}
 	return nil
 }

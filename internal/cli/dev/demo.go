@@ -40,7 +40,7 @@ every acknowledged write. The exit code is 0 only if all checks pass.
 		Args:    command.NoArgs,
 	}
 	cmd.Flags().IntVar(&d.servers, "servers", 3, "number of servers; at least 3, so that a quorum survives")
-	cmd.Flags().StringVar(&d.guest, "guest", "build/tiny.img", "disk image `FILE` of the counter guest")
+	cmd.Flags().StringVar(&d.guest, "guest", "build/tiny.img", "disk image `FILE` of the demo's virtual machine")
 	completion.Files(cmd, "guest", "app")
 	cmd.Flags().StringVar(&d.app, "app", "build/program", "`FILE` with the executable that the demo runs as an app")
 	cmd.Flags().BoolVar(&keep, "keep", false, "leave the cluster running and suggest commands to try")
@@ -252,7 +252,7 @@ func (d *demo) failover(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if v.GetServerName() == d.home.Name {
-		return "", fmt.Errorf("machine %s is reported as running on %s, which was killed", demoMachine, d.home.Name)
+		return "", fmt.Errorf("machine %s is still reported as running on server %s, which was killed", demoMachine, d.home.Name)
 	}
 	return fmt.Sprintf("machine %s runs on %s, %.2fs after the kill", demoMachine, v.GetServerName(), d.Now().Sub(d.killed).Seconds()), nil
 }

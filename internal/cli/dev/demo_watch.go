@@ -97,7 +97,7 @@ func (w *countWatch) until(ctx context.Context, want func(counter.Report) bool) 
 		case <-changed:
 		case <-ctx.Done():
 			if err == nil {
-				err = fmt.Errorf("last response was %+v", newest)
+				err = fmt.Errorf("the guest's last response was %+v", newest)
 			}
 			return counter.Report{}, fmt.Errorf("poll guest at %s: %w: %w", w.url, ctx.Err(), err)
 		}

@@ -77,7 +77,7 @@ func upCommand(sess *session.Session, dir *string) *cobra.Command {
 		Args: command.NoArgs,
 	}
 	cmd.Flags().IntVar(&o.Servers, "servers", 3, "number of servers")
-	cmd.Flags().BoolVar(&o.Witness, "witness", false, "make the last server a witness, which only votes")
+	cmd.Flags().BoolVar(&o.Witness, "witness", false, "make the last server a witness, which counts for quorum but runs no workloads")
 	cmd.Flags().BoolVar(&o.Netns, "netns", false, "run each server in its own network namespace (requires root)")
 	cmd.Flags().BoolVar(&o.IPv6, "ipv6", false, "give servers only IPv6 addresses (requires --netns)")
 	cmd.Flags().BoolVar(&o.Zones, "zones", false, "put each server in its own zone")
@@ -287,7 +287,7 @@ func parts(words []string) []devcluster.Part {
 
 func cutCommand(find findCluster) *cobra.Command {
 	var oneWay bool
-	cmd := linkCommand(find, "cut", "Cut a server's links, or the link between two servers",
+	cmd := linkCommand(find, "cut", "Cut the network links of a server, or between two servers",
 		`  argon dev cut s1
   argon dev cut s1 s2             # only between these two
   argon dev cut s1 s2 --one-way   # only from s1 to s2`,
@@ -298,12 +298,12 @@ func cutCommand(find findCluster) *cobra.Command {
 			}
 			return to.Mute(ctx, from)
 		})
-	cmd.Flags().BoolVar(&oneWay, "one-way", false, "cut only the direction from the first server to the second")
+	cmd.Flags().BoolVar(&oneWay, "one-way", false, "drop only the traffic from the first server to the second")
 	return cmd
 }
 
 func healCommand(find findCluster) *cobra.Command {
-	return linkCommand(find, "heal", "Restore links that were cut", "  argon dev heal s1\n  argon dev heal s1 s2",
+	return linkCommand(find, "heal", "Restore network links that were cut", "  argon dev heal s1\n  argon dev heal s1 s2",
 		(*devcluster.Server).Heal,
 		func(ctx context.Context, from, to *devcluster.Server) error {
 			return errors.Join(from.Unmute(ctx, to), to.Unmute(ctx, from))

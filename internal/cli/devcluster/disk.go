@@ -192,7 +192,7 @@ func dropUnsynced(dir string) error {
 // Fill consumes space on the server's disk until only leave bytes are free.
 func (s *Server) Fill(leave int64) error {
 	if s.cluster.state.Disk == 0 {
-		return fmt.Errorf("dev server %s: no separate disk to fill", s.Name)
+		return fmt.Errorf("dev server %s: cannot fill the disk: the server has no separate disk", s.Name)
 	}
 	var st unix.Statfs_t
 	if err := unix.Statfs(s.Dir, &st); err != nil {

@@ -152,8 +152,8 @@ func addDisk(ctx context.Context, sess *session.Session, c *client.Client, confi
 
 func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{Use: "set SERVER DISK", Short: "Change a disk's class or cancel its removal", Example: "  argon disk set s1 main --class ssd\n  argon disk set s1 main --use"}
-	class := cmd.Flags().String("class", "", "disk class; replicas that require another class move off the disk")
-	use := cmd.Flags().Bool("use", false, "cancel the disk's removal")
+	class := cmd.Flags().String("class", "", "new disk class, such as nvme; replicas that require another class move off the disk")
+	use := cmd.Flags().Bool("use", false, "cancel the disk's pending removal and keep using the disk")
 	cmd.MarkFlagsOneRequired("class", "use")
 	return changeCommand(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
 		req := &argonv1.SetDiskRequest{Name: args[0], Disk: args[1]}

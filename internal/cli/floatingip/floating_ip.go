@@ -21,7 +21,7 @@ import (
 
 // NewCommand returns the "argon floating-ip" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("floating-ip", "Manage floating IPs, external addresses that follow a machine",
+	return command.Group("floating-ip", "Manage floating IPs (external addresses for machines)",
 		`  argon network create office --bridge br0
   argon floating-ip create site --network office --ip 192.0.2.50 --to web
   argon floating-ip show site`,

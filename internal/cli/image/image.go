@@ -50,7 +50,7 @@ become the defaults for machines that are created from the image.`,
 		ValidArgsFunction: completion.ThenFiles(sess, nil),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: autodetected)")
+	cmd.Flags().StringVar(&header.Format, "format", "", "image format: "+strings.Join(transfer.ImageFormats, ", ")+" (default: autodetected)")
 	completion.Words(cmd, "format", transfer.ImageFormats...)
 	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "expected SHA-256 checksum of the file; the import fails on a mismatch")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
@@ -229,7 +229,7 @@ background if this command is interrupted.`,
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.ImageNames),
 	}
-	cmd.Flags().BoolVar(&flatten, "flatten", false, "first flatten the volumes that are based on the image")
+	cmd.Flags().BoolVar(&flatten, "flatten", false, "first make the volumes that were cloned from the image independent of it")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for volumes to be flattened")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		for _, name := range args {

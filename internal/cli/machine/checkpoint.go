@@ -42,7 +42,7 @@ argon checkpoint show). The checkpoint can be resumed on any server.`,
 func suspendCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "suspend NAME",
-		Short: "Suspend a machine to the store and free its memory",
+		Short: "Suspend a machine to disk and free its memory",
 		Long: `Pauses a machine, saves its memory to the store, and frees the memory on its
 server. argon machine resume continues it from the same point, on any server. If
 the suspend fails, the machine keeps running.`,

@@ -97,7 +97,7 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	c.disk = cliflag.DiskSize()
 	c.addCommon(sess, cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&c.req.Image, "image", "", "image for the boot disk, as `NAME|FILE|URL`; a value with a slash is imported first")
+	flags.StringVar(&c.req.Image, "image", "", "image for the boot disk, as `NAME|FILE|URL`; a value that contains a slash is treated as a file or URL and imported first")
 	flags.Var(&c.disk, "disk", "size of the boot disk, such as 20GiB; a plain number means GiB (default: the image's size)")
 	flags.StringArrayVar(&c.volumes, "volume", nil, "attach an existing volume (repeatable; the first is the boot disk)")
 	flags.StringVar(&c.req.Cd, "cdrom", "", "insert the ISO `IMAGE` into the CD drive; with --disk and no --image, the disk is empty and the machine boots from the CD")
@@ -120,7 +120,7 @@ func (c *createFlags) addCommon(sess *session.Session, cmd *cobra.Command) {
 	addNetworks(sess, cmd, &c.networks)
 	cliflag.AddLabels(cmd, &c.req.Labels)
 	cliflag.AddProtection(cmd, &c.req.DeletionProtection)
-	flags.StringVar(&c.req.On, "on", "", "server for the first start (default: chosen by the cluster)")
+	flags.StringVar(&c.req.On, "on", "", "`SERVER` on which the machine first starts (default: chosen by the cluster)")
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
 	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start the machine")
 }

@@ -84,7 +84,7 @@ func diskAddCommand(sess *session.Session) *cobra.Command {
 		Use: "add MACHINE VOLUME", Short: "Attach a disk to a machine, even while it runs", Args: command.Takes("MACHINE", "VOLUME"),
 		Example: "  argon machine disk add db data\n  argon machine disk add db logs --size 50GiB",
 	}
-	cmd.Flags().Var(&size, "size", "first create an empty volume of this size")
+	cmd.Flags().Var(&size, "size", "create the disk as a new, empty volume of this size")
 	var storage *argonv1.Storage
 	cliflag.AddStorage(cmd, &storage)
 	setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {

@@ -47,7 +47,7 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 	h.overrides = []modelFlag{
 		newModelFlag("chipset", "chipset", "chipset", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
 		newModelFlag("disk-bus", "disk_bus", "disk bus", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
-		newModelFlag("iothreads", "iothreads", "one I/O thread per virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
+		newModelFlag("iothreads", "iothreads", "use a dedicated I/O thread for each virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
 		newModelFlag("nic", "nic", "NIC model", func(m *argonv1.Model, e argonv1.NicModel) { m.Nic = e }),
 		newModelFlag("pointer", "pointer", "pointing device", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
 		newModelFlag("keyboard", "keyboard", "keyboard type", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
@@ -61,7 +61,7 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&h.profile, "hardware", "", "virtual hardware `PROFILE`; see `argon machine profile ls` (default: virtio)")
 	for i := range h.overrides {
 		one := &h.overrides[i]
-		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: the profile's)")
+		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: set by the --hardware profile)")
 		completion.Words(cmd, one.flag, one.known...)
 	}
 	var names []string
@@ -124,7 +124,7 @@ var profileColumns = []output.Column[hardware.Profile]{
 }
 
 func profileShowCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "show NAME", Short: "Show a profile's settings and the reasons for them", Args: command.Takes("NAME"), Example: "  argon machine profile show legacy"}
+	cmd := &cobra.Command{Use: "show NAME", Short: "Show and explain the settings of a hardware profile", Args: command.Takes("NAME"), Example: "  argon machine profile show legacy"}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		p, ok := hardware.LookupProfile(args[0])

@@ -230,7 +230,7 @@ func startCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	boot := cmd.Flags().String("boot", "", "`once=DEVICE`: boot from cd, floppy, network or disk until the next reset")
+	boot := cmd.Flags().String("boot", "", "boot from another device until the next reset, as `once=DEVICE`, where DEVICE is cd, floppy, network or disk")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		word, said := strings.CutPrefix(*boot, "once=")
 		once, known := record.ParseEnum[argonv1.BootFrom](word)

@@ -107,7 +107,7 @@ func migrationWaitDone(v *argonv1.MachineView, id string, cancel bool) (bool, er
 	case moved && cancel:
 		return false, fmt.Errorf("machine %s: too late to cancel: it is running on %s", name, v.GetServerName())
 	case !moved && !cancel:
-		return false, fmt.Errorf("machine %s stays on %s: %s", name, v.GetServerName(), last.GetFailure())
+		return false, fmt.Errorf("migration failed, so machine %s stays on %s: %s", name, v.GetServerName(), last.GetFailure())
 	default:
 		return !moved || settled(v.GetMachine()), nil
 	}

@@ -35,11 +35,11 @@ type p2vFlags struct {
 
 func (f *p2vFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.host, "ssh", "", "copy the disks of the running `HOST`, such as root@old; run this on a server")
+	flags.StringVar(&f.host, "ssh", "", "copy the disks of a running `HOST` over SSH, such as root@old; the command must run on a cluster server")
 	flags.StringVar(&f.command, "ssh-command", "ssh", "SSH command for reaching the source host, such as 'ssh -p 2222'")
 	flags.StringArrayVar(&f.disks, "disk", []string{"/dev/sda"}, "disk of the source host (repeatable; the first is the boot disk)")
 	flags.BoolVar(&f.sudo, "sudo", false, "use sudo to read the source host's disks")
-	flags.BoolVar(&f.last, "last", false, "make the final copy and create the machine")
+	flags.BoolVar(&f.last, "last", false, "with --ssh, make the final copy of the source host's disks and create the machine")
 	flags.StringVar(&f.stop, "stop", "", "`COMMAND` to run on the source host before the final copy, to stop all writes")
 }
 
@@ -186,7 +186,7 @@ func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argon
 	case err != nil:
 		return err
 	case res.GetVolume().GetVolume().GetMeta().GetLabels()[p2vLabel] != one.volume:
-		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host: choose another name", one.volume)
+		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host (--ssh import): choose another name", one.volume)
 	case res.GetVolume().GetVolume().GetSizeBytes() != size:
 		return fmt.Errorf("machine import: disk %s has size %s, but its earlier copy in volume %s has size %s: choose another name, or remove that volume",
 			one.disk, output.Bytes(uint64(one.about.Size)), one.volume, output.Bytes(res.GetVolume().GetVolume().GetSizeBytes()))

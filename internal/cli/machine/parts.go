@@ -27,10 +27,10 @@ var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot",
 func (p *partFlags) add(sess *session.Session, cmd *cobra.Command, req *argonv1.SetMachineRequest) {
 	flags := cmd.Flags()
 	workload.AddPublish(cmd, &p.ports)
-	flags.StringSliceVar(&p.unpublish, "unpublish", nil, "stop publishing the cluster port `PORT[/udp]` (repeatable)")
-	flags.StringArrayVar(&req.Attach, "attach", nil, "attach this volume as a disk, even while the machine runs (repeatable)")
-	flags.StringArrayVar(&req.Detach, "detach", nil, "detach this volume and keep it (repeatable)")
-	flags.StringVar(&req.Boot, "boot", "", "make this volume the boot disk; the machine must be stopped")
+	flags.StringSliceVar(&p.unpublish, "unpublish", nil, "stop publishing this `HOST_PORT[/udp]`, such as 8080 (repeatable)")
+	flags.StringArrayVar(&req.Attach, "attach", nil, "attach this `VOLUME` as a disk, even while the machine runs (repeatable)")
+	flags.StringArrayVar(&req.Detach, "detach", nil, "detach this `VOLUME` and keep its data (repeatable)")
+	flags.StringVar(&req.Boot, "boot", "", "make this `VOLUME` the boot disk; the machine must be stopped")
 	p.labels.Add(cmd)
 	cliflag.AddProtectionChange(cmd)
 	for _, name := range []string{"attach", "detach", "boot"} {

@@ -93,13 +93,13 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	r.disk.Bytes = defaultRunDisk
 	r.addCommon(sess, cmd)
 	f := cmd.Flags()
-	f.StringVar(&r.image, "image", "", "image to run, `IMAGE|FILE`")
+	f.StringVar(&r.image, "image", "", "container image to run: an image name or a local file, as `IMAGE|FILE`")
 	f.Var(&r.disk, "disk", "size of the thin-provisioned disk; a plain number means GiB")
 	f.StringArrayVarP(&r.container.Environment, "env", "e", nil, "set an environment variable, `NAME=VALUE` (repeatable)")
 	f.StringVar(&r.container.User, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
 	f.StringVar(&r.container.WorkDir, "workdir", "", "working directory `DIR` (default: the image's)")
 	secret.AddFlags(cmd, &r.secrets, &r.envSecrets)
-	f.StringArrayVar(&r.volumes, "volume", nil, "mount a `VOLUME`, such as data:/var/data,size=20GiB (repeatable)")
+	f.StringArrayVar(&r.volumes, "volume", nil, "mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	_ = f.MarkHidden("firmware") // the disk is built for one firmware
 }

@@ -29,7 +29,7 @@ var peerFields = map[string][]string{
 func addPeerFlags(cmd *cobra.Command) *peerFlags {
 	f := &peerFlags{}
 	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "`ADDRESS` of the router to announce floating IPs to over BGP (see argon floating-ip)")
-	cmd.Flags().StringVar(&f.as, "bgp-as", "", "AS number of the servers, and of the BGP peer if it differs, as `AS[:AS]`, such as 64512:64513")
+	cmd.Flags().StringVar(&f.as, "bgp-as", "", "AS number of the servers, and of the BGP peer if it differs, as `LOCAL[:PEER]`, such as 64512:64513")
 	cmd.Flags().StringVar(&f.password, "bgp-password", "", "`FILE` with the BGP session's TCP MD5 password")
 	cmd.Flags().Uint8Var(&f.hops, "bgp-hops", 0, "maximum number of `HOPS` to the BGP peer (default: directly connected)")
 	completion.Files(cmd, "bgp-password")
@@ -57,7 +57,7 @@ func (f *peerFlags) parse() (*argonv1.BgpPeer, error) {
 	for as, text := range map[*uint32]string{&p.OwnAs: own, &p.As: its} {
 		n, err := strconv.ParseUint(text, 10, 32)
 		if err != nil {
-			return nil, fmt.Errorf("invalid --bgp-as %q (want AS or AS:AS, such as 64512:64513)", f.as)
+			return nil, fmt.Errorf("invalid --bgp-as %q (want the AS numbers as LOCAL or LOCAL:PEER, such as 64512:64513)", f.as)
 		}
 		*as = uint32(n)
 	}

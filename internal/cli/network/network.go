@@ -58,7 +58,7 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringSliceVar(&overlay.Subnets, "subnet", nil, "IPv4 subnet, IPv6 subnet or both, such as 10.20.0.0/16 or fd12:3456:789a::/64 (default: a free subnet of each)")
-	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "block all outbound traffic")
+	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "block all outbound traffic from the network")
 	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false, "keep the machines' source addresses on outbound traffic; external hosts need a return route")
 	encrypt := cmd.Flags().Bool("encrypt", false, "encrypt the network's traffic between servers (default: if all servers' kernels support it)")
 	lan := &argonv1.Bridged{}

@@ -24,7 +24,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	lan, mask := &argonv1.Bridged{}, &fieldmaskpb.FieldMask{}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change a bridged network",
+		Short: "Change the settings of a bridged network",
 		Long: `Changes a network that was created with --bridge. Its machines are not
 reconfigured. They learn a new gateway when they renew their DHCP lease or
 restart.`,

@@ -138,7 +138,7 @@ func promptSecret(ctx context.Context, sess *session.Session, name string, termi
 		}
 	}
 	if !bytes.Equal(typed[0], typed[1]) {
-		return nil, errors.New("values do not match")
+		return nil, errors.New("the two entered values do not match")
 	}
 	return typed[0], nil
 }

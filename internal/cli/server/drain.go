@@ -46,8 +46,8 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "also move volume and image replicas")
-	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "number of machines, and of replicas, to move concurrently")
+	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "move volume and image replicas off the server as well as machines")
+	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "maximum number of concurrent moves, counted separately for machines and replicas")
 	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false, "drain even if powering off the server will lose quorum or make data unavailable")
 	wait.AddBounded(cmd, time.Hour)
 	sure.Add(cmd)
@@ -89,7 +89,7 @@ func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v
 	for !wait.NoWait && len(v.GetDraining()) > 0 {
 		left := v.GetDraining()
 		if v.GetServer().GetDrain() == nil {
-			return nil, fmt.Errorf("drain server %s: the server was activated", name)
+			return nil, fmt.Errorf("drain server %s: the drain was cancelled because the server was activated", name)
 		}
 		p.Set(fmt.Sprintf("server %s: %d remaining: %s", name, len(left), left[0]))
 		select {

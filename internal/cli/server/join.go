@@ -57,8 +57,8 @@ func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness
 	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's dedicated link for volume data")
 	cmd.Flags().StringVar(name, "name", HostName(), "name of this server (default: the hostname)")
 	cmd.Flags().Lookup("name").DefValue = "" // Keeps this host's name out of the generated reference.
-	cmd.Flags().StringVar(zone, "zone", "", "failure domain: replicas of a volume are spread over zones")
-	cmd.Flags().BoolVar(witness, "witness", false, "make this server a witness, which votes but stores no volumes and runs no machines")
+	cmd.Flags().StringVar(zone, "zone", "", "zone (failure domain) of this server, such as a rack; a volume's replicas are spread over zones")
+	cmd.Flags().BoolVar(witness, "witness", false, "make this server a witness, which counts for quorum but stores no volumes and runs no machines")
 }
 
 // HostName returns the hostname, converted to a valid server name.

@@ -36,20 +36,20 @@ type serverFlags struct {
 
 func (f *serverFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.runDir, "run-dir", "", "directory for sockets (default "+daemon.DefaultRunDir("/var/lib/argon")+", or DIR/run)")
+	flags.StringVar(&f.runDir, "run-dir", "", "directory for sockets (default "+daemon.DefaultRunDir("/var/lib/argon")+", or run/ in the data directory if --dir is set)")
 	flags.StringVar(&f.address, "address", "", "IP address or hostname at which other servers reach this one (default: detected and saved by init or join)")
 	flags.IntVar(&f.apiPort, "api-port", 0, "TCP port for the API and for joining"+portDefault(daemon.DefaultAPIPort))
 	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port for volume data"+portDefault(daemon.DefaultDataPort))
 	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port for etcd peer traffic between voters"+portDefault(daemon.DefaultPeerPort))
-	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port for etcd clients of the catalog"+portDefault(daemon.DefaultEtcdPort))
+	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port for client connections to the cluster's etcd"+portDefault(daemon.DefaultEtcdPort))
 	flags.StringVar(&f.qemu, "qemu", "", "QEMU `EXECUTABLE` that runs machines (default qemu-system-x86_64)")
 	flags.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
-	flags.StringVar(&f.watchdog, "watchdog", "", "hardware watchdog `DEVICE`, such as /dev/watchdog")
-	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute, "how long a stop waits for machines to migrate or shut down; 0 does not wait")
-	flags.IntVar(&f.startLimit, "start-limit", 0, "number of machines to start concurrently, oldest first (default one per CPU)")
+	flags.StringVar(&f.watchdog, "watchdog", "", "hardware watchdog `DEVICE` that resets the host if fencing fails, such as /dev/watchdog")
+	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute, "how long a stopping server waits for its machines to migrate or shut down; 0 does not wait")
+	flags.IntVar(&f.startLimit, "start-limit", 0, "maximum number of machines that start at the same time; older machines start first (default one per CPU)")
 	completion.Files(cmd, "run-dir", "qemu", "watchdog")
 	completion.Words(cmd, "log-level", "debug", "info", "warn", "error")
-	flags.StringVar(&f.role, "role", "", "")
+	flags.StringVar(&f.role, "role", "", "internal: the supervisor passes --role=daemon to start the daemon process")
 	_ = flags.MarkHidden("role")
 }
 
@@ -76,7 +76,7 @@ func (f *serverFlags) check(cmd *cobra.Command) (slog.Level, error) {
 		return level, command.Usagef(cmd, "invalid --start-limit %d (want 1 or more)", f.startLimit)
 	}
 	if f.role != "" && f.role != "daemon" {
-		return level, command.Usagef(cmd, "unknown --role %s", f.role)
+		return level, command.Usagef(cmd, "unknown --role %s (want daemon)", f.role)
 	}
 	return level, nil
 }

@@ -47,9 +47,9 @@ one minute. With BACKUP (from "argon cluster backup"), it runs on this host.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringArrayVar(&t.lose, "lose", nil, "simulate the loss of this server, or of all servers in this zone (repeatable)")
+	cmd.Flags().StringArrayVar(&t.lose, "lose", nil, "simulate the loss of a server or a whole zone, given as `SERVER|ZONE` (repeatable)")
 	cmd.Flags().IntVar(&t.add, "add", 0, "number of servers to add")
-	cmd.Flags().StringVar(&t.like, "like", "", "server to use as the template for added servers (default: the first)")
+	cmd.Flags().StringVar(&t.like, "like", "", "existing `SERVER` to use as the template for added servers (default: the first server)")
 	completion.Flag(sess, cmd, "lose", completion.ServerNames)
 	completion.Flag(sess, cmd, "like", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {

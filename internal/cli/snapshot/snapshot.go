@@ -39,7 +39,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 type MachineFlag struct{ name string }
 
 func (m *MachineFlag) add(sess *session.Session, cmd *cobra.Command) {
-	cmd.Flags().StringVar(&m.name, "machine", "", "act on all volumes of this machine instead of VOLUME")
+	cmd.Flags().StringVar(&m.name, "machine", "", "use all volumes of this machine instead of a single volume")
 	completion.Flag(sess, cmd, "machine", completion.MachineNames)
 }
 
@@ -272,7 +272,7 @@ confirmation or --yes.`,
 		ValidArgsFunction: Complete(sess, &m),
 	}
 	m.add(sess, cmd)
-	cmd.Flags().BoolVar(&flatten, "flatten", false, "flatten the snapshot's clones first")
+	cmd.Flags().BoolVar(&flatten, "flatten", false, "first make the snapshot's clones independent of it")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for clones to be flattened")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

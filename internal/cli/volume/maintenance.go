@@ -59,7 +59,7 @@ func flattenCommand(sess *session.Session) *cobra.Command {
 	var noWait bool
 	cmd := &cobra.Command{
 		Use:   "flatten NAME",
-		Short: "Make a clone independent of its image or snapshot",
+		Short: "Make a cloned volume independent of its image or snapshot",
 		Long: `Copies the data that a clone still reads from its image or snapshot into the
 clone, and waits for the copy to finish. The volume can stay in use, and the
 copy continues in the background if this command is interrupted. Afterwards the
@@ -101,7 +101,7 @@ week; see argon cluster set.`,
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the scrub to finish, and fail if a region differs and no replica is known to be good")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the scrub to finish, and fail if it finds corruption that cannot be repaired")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		res, err := client.Call(ctx, c.Volumes.ScrubVolume, &argonv1.ScrubVolumeRequest{Name: args[0]})
 		if err != nil {
@@ -124,7 +124,7 @@ week; see argon cluster set.`,
 			fmt.Fprintf(sess.Out, "volume %s: %s compared, %d repaired\n", args[0], english.Plural(int(s.GetRegions()), "region", ""), s.GetRepaired())
 		}
 		if wait && s.GetUnresolved() > 0 {
-			return errors.Join(err, fmt.Errorf("volume %s: %s, and no replica is known to be good", args[0], regionsDiffer(s.GetUnresolved())))
+			return errors.Join(err, fmt.Errorf("volume %s: %s, and no replica is known to be good, so the data cannot be repaired", args[0], regionsDiffer(s.GetUnresolved())))
 		}
 		return err
 	})

@@ -18,7 +18,7 @@ import (
 func trustCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "trust NAME",
-		Short: "Allow containers to mount a volume that was written outside Argon",
+		Short: "Mark a volume as trusted so that containers can mount it",
 		Long: `Allows servers to mount the volume for containers. A server's own kernel parses
 the file system, and a crafted file system can crash or take over that kernel.
 Argon therefore refuses a volume that was imported, created from an image, or

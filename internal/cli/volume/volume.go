@@ -63,7 +63,7 @@ has no snapshots, and ties the machine that uses it to the server.`,
 	cmd.Flags().StringVar(&req.Image, "image", "", "create the volume as a clone of this image")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "create the volume as a clone of this snapshot, given as `VOLUME/NAME`")
 	cmd.Flags().BoolVar(&req.Trust, "trust", false, "allow containers to mount the file system of the image or snapshot; see argon volume trust")
-	cmd.Flags().StringVar(&store, "store", "mirror", "volume store: mirror (replicated across servers) or local")
+	cmd.Flags().StringVar(&store, "store", "mirror", "storage backend: mirror (replicated across servers) or local (on one server)")
 	cmd.Flags().StringVar(&req.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
 	cliflag.AddStorage(cmd, &req.Storage)
 	cliflag.AddProtection(cmd, &req.DeletionProtection)
@@ -114,7 +114,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.ListVolumesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only volumes that are attached to or have a replica on this `SERVER`")
-	cliflag.AddEnum(cmd, &req.Healths, "health", "in this `HEALTH` state")
+	cliflag.AddEnum(cmd, &req.Healths, "health", "with this `HEALTH` status")
 	cmd.Flags().StringVar(&req.Machine, "machine", "", "list only the disks of this machine")
 	completion.Flag(sess, cmd, "machine", completion.MachineNames)
 	cmd.Flags().BoolVar(&req.All, "all", false, "include the volumes that store checkpoint memory")

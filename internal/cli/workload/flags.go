@@ -113,10 +113,10 @@ func splitVolumeSpec(spec string) (name, path string, options []string, err erro
 
 // AddPublish adds the --publish flag to a command.
 func AddPublish(cmd *cobra.Command, ports *[]string) {
-	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil, "publish a guest port on every server's address, as `CLUSTER:GUEST[/udp]` (repeatable)")
+	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil, "forward a port on every server's address to a guest port, as `HOST_PORT:GUEST_PORT[/udp]`, such as 8080:80 (repeatable)")
 }
 
-// ParsePorts parses CLUSTER:GUEST pairs. A single number is used for both ports.
+// ParsePorts parses HOST_PORT:GUEST_PORT pairs. A single number is used for both ports.
 func ParsePorts(specs []string) ([]*argonv1.PublishedPort, error) {
 	var ports []*argonv1.PublishedPort
 	for _, spec := range specs {
@@ -128,7 +128,7 @@ func ParsePorts(specs []string) ([]*argonv1.PublishedPort, error) {
 		from, errFrom := strconv.ParseUint(cluster, 10, 16)
 		to, errTo := strconv.ParseUint(guest, 10, 16)
 		if errFrom != nil || errTo != nil || from == 0 || to == 0 || protocol != "" && protocol != "udp" && protocol != "tcp" {
-			return nil, fmt.Errorf("invalid --publish %q (want CLUSTER:GUEST, such as 8080:80 or 53:53/udp)", spec)
+			return nil, fmt.Errorf("invalid --publish %q (want HOST_PORT:GUEST_PORT, such as 8080:80 or 53:53/udp)", spec)
 		}
 		ports = append(ports, &argonv1.PublishedPort{ClusterPort: uint32(from), GuestPort: uint32(to), Udp: protocol == "udp"})
 	}
