@@ -133,7 +133,7 @@ type anyVoter struct {
 // RoundTrip implements http.RoundTripper. A request with GetBody is retried after any error, and
 // other requests only after a dial error.
 func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
-	err := errors.New("no voter is known")
+	err := errors.New("this server knows no voter to forward the request to")
 	for _, s := range peer.VotersFor(v.view.State(), v.view.SourceID()) {
 		var base *url.URL
 		var there http.RoundTripper

@@ -118,7 +118,7 @@ func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.P
 // It rejects a server that is known to have been removed.
 func (a *API) authorizeIntroduction(c ops.Caller) error {
 	if c.Kind != ops.Server || c.By != nil {
-		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call Introduce")
+		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call the Introduce RPC")
 	}
 	if p := a.local.Parts(); p != nil {
 		if st := p.View.State(); st != nil && !stillKnown(st, c) {

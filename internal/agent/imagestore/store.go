@@ -43,7 +43,7 @@ func (c Store) Remove(_ context.Context, imageID string) error {
 // Fetch implements agent/image.Storage. It tries the servers in order until one delivers a complete
 // copy.
 func (c Store) Fetch(ctx context.Context, i *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error {
-	err := errors.New("no live server has a copy")
+	err := errors.New("no live server has a copy of the image")
 	for _, s := range from {
 		if err = c.fetchFrom(ctx, i, s, progress); err == nil || ctx.Err() != nil {
 			return err

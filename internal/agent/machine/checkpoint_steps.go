@@ -153,7 +153,7 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoin
 		return nil, reconcile.ErrStale
 	}
 	if err != nil {
-		return nil, fmt.Errorf("save the checkpoint start in the catalog: %w", err)
+		return nil, fmt.Errorf("mark the checkpoint as started in the catalog: %w", err)
 	}
 	return now, nil
 }
@@ -251,7 +251,7 @@ func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint)
 	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
 		v := st.Volumes.Get(c.GetMemoryVolumeId())
 		if v == nil || v.GetRemoving() {
-			return false, errors.New("memory volume was removed")
+			return false, errors.New("the checkpoint's memory volume was removed")
 		}
 		for _, r := range v.GetReplicas() {
 			if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && placement.Alive(st, r.GetServerId()) {

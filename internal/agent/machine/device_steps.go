@@ -272,7 +272,7 @@ func (hp *hotplug) plugDevice(ctx context.Context, m *argonv1.Machine, g *guest,
 		case !slices.Contains(c.Attach, id) && !slices.Contains(c.AddNICs, id):
 			return reconcile.ErrStale
 		case slot < 0:
-			return errors.New("no free slot on the guest's bus until the guest releases a device")
+			return errors.New("no free hot-plug slot until the guest releases a device")
 		}
 		d = &argonv1.Device{Id: id, Slot: uint32(slot)}
 		*devices = append(*devices, d)

@@ -354,7 +354,7 @@ func (mg *migrations) announceReceiver(ctx context.Context, m *argonv1.Machine) 
 		return reconcile.ErrStale
 	}
 	if err != nil {
-		return fmt.Errorf("save in the catalog that the migration's target guest is ready: %w", err)
+		return fmt.Errorf("mark the migration's target guest as ready in the catalog: %w", err)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ func (rc *Reconciler) pressPower(ctx context.Context, g *guest) error {
 	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
 	if err := g.handle.PowerDown(ctx); err != nil {
-		return fmt.Errorf("press power button: %w", err)
+		return fmt.Errorf("send ACPI shutdown request: %w", err)
 	}
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
@@ -28,7 +28,7 @@ func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
 	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
 	if err := g.handle.PressPower(ctx); err != nil {
-		return fmt.Errorf("press power button again: %w", err)
+		return fmt.Errorf("repeat ACPI shutdown request: %w", err)
 	}
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()

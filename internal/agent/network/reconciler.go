@@ -108,7 +108,7 @@ func Possible(address string) error {
 	case err != nil:
 		return fmt.Errorf("server address is a hostname; set an IP address with --address: %w", err)
 	case a.IsLoopback():
-		return fmt.Errorf("address %s is a loopback address, but networks must reach other servers", a)
+		return fmt.Errorf("address %s is a loopback address, but networks need an address that other servers can reach", a)
 	}
 	return fabric.CheckSupport(filter.Apply)
 }

@@ -248,7 +248,7 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *argonv1.Volume, missin
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("save in the catalog that replica %d is missing: %w", missing.GetId(), err)
+		return fmt.Errorf("mark replica %d as missing in the catalog: %w", missing.GetId(), err)
 	}
 	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "replica-missing", fmt.Sprintf("replica %d: %s", missing.GetId(), why)))
 	return nil

@@ -199,7 +199,7 @@ func (rc *Reconciler) attach(ctx context.Context, req AttachRequest, want demand
 func (rc *Reconciler) standBy(ctx context.Context, id string, size int64, want demand) error {
 	attachment, err := rc.driver.StandBy(ctx, id, want.machineID, size)
 	if err != nil {
-		return fmt.Errorf("create standby socket: %w", err)
+		return fmt.Errorf("create the volume's socket for an incoming migration: %w", err)
 	}
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
@@ -363,7 +363,7 @@ func (rc *Reconciler) requestRelease(ctx context.Context, id string) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("ask the volume's primary to release it: %w", err)
+		return fmt.Errorf("ask the server that has the volume attached to release it: %w", err)
 	}
 	return nil
 }

@@ -82,7 +82,7 @@ func (a *accounts) Fetch(name string) (string, error) {
 
 // Store implements server.AccountResolver. It always fails.
 func (a *accounts) Store(string, string) error {
-	return errors.New("the bus does not support storing NATS accounts")
+	return errors.New("the message bus does not support storing NATS accounts")
 }
 
 // IsReadOnly implements server.AccountResolver. Store is not supported.

@@ -24,11 +24,11 @@ const (
 func (m *Mesh) register(ctx context.Context, etcd *clientv3.Client) ([]*url.URL, error) {
 	own, at := serversPrefix+m.ServerID, net.JoinHostPort(m.Address, strconv.Itoa(Port))
 	if _, err := etcd.Put(ctx, own, at); err != nil {
-		return nil, fmt.Errorf("register mesh address: %w", err)
+		return nil, fmt.Errorf("register this server's NATS mesh address: %w", err)
 	}
 	res, err := etcd.Get(ctx, serversPrefix, clientv3.WithPrefix())
 	if err != nil {
-		return nil, fmt.Errorf("list mesh peers: %w", err)
+		return nil, fmt.Errorf("list NATS mesh peers: %w", err)
 	}
 	var others []*url.URL
 	for _, kv := range res.Kvs {

@@ -48,7 +48,7 @@ func (m *Mesh) ServeLinks(ctx context.Context, ln net.Listener) error {
 		}
 		leaf, err := new(net.Dialer).DialContext(ctx, "tcp", leafs)
 		if err != nil {
-			return fmt.Errorf("connect a bus to the nats-server: %w", err)
+			return fmt.Errorf("connect a message bus to the nats-server: %w", err)
 		}
 		return m.relayLink(ctx, conn, leaf)
 	})

@@ -194,7 +194,7 @@ func (m *Mesh) start(ctx context.Context) (s *server.Server, leafs string, err e
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.confined() {
-		return nil, "", errors.New("a non-voting server runs no nats-server, and therefore no bus: run the bus on a voter")
+		return nil, "", errors.New("a message bus cannot run on a non-voting server: run the bus on a voter")
 	}
 	if m.nats == nil {
 		if err := m.launch(ctx); err != nil {

@@ -67,7 +67,7 @@ func checkDefinition(subject string, body []byte) (definition, error) {
 	case tokens[0] == "CONSUMER":
 		return checkConsumer(tokens[2], tokens[3:], body)
 	case tokens[1] == "RESTORE": // a snapshot contains definitions that cannot be checked here
-		return definition{}, errors.New("a bus does not restore stream snapshots; create the stream and publish its messages")
+		return definition{}, errors.New("a message bus does not restore stream snapshots; create the stream and publish its messages")
 	}
 	var config server.StreamConfig
 	if err := json.Unmarshal(body, &config); err != nil {

@@ -164,7 +164,7 @@ func pollable(f *os.File) (*os.File, error) {
 		err = unix.SetNonblock(fd, true)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("duplicate terminal descriptor: %w", err)
+		return nil, fmt.Errorf("dup the terminal's file descriptor: %w", err)
 	}
 	return os.NewFile(uintptr(fd), "terminal"), nil
 }

@@ -274,7 +274,7 @@ func numberOf(r *http.Request) (int64, error) {
 	text := r.URL.Query().Get("number")
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || n <= 0 {
-		return 0, badRequest("invalid number=%s: want the number returned with the task", text)
+		return 0, badRequest("invalid query parameter number=%s: want the number returned with the task", text)
 	}
 	return n, nil
 }

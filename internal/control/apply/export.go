@@ -23,7 +23,7 @@ import (
 func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
 	switch {
 	case req.GetKind() == "" && req.GetName() != "":
-		return nil, ops.Invalidf("a name requires a kind: specify the kind of the resource too")
+		return nil, ops.Invalidf("a resource name was given without its kind: specify the kind too")
 	case req.GetKind() != "" && kindNamed(req.GetKind()) == nil:
 		return nil, ops.Invalidf("unknown kind %.40q (want one of %s)", req.GetKind(), strings.Join(Kinds, ", "))
 	}

@@ -37,7 +37,7 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	target := ops.Resource{Kind: req.GetKind(), Name: req.GetName()}
 	i := slices.IndexFunc(removals, func(r *argonv1.PruneStep) bool { return keyOf(r.GetResource()) == target.String() })
 	if i < 0 {
-		return nil, ops.Errorf(ops.ReasonConflict, "prune %s: refused because it does not match the selector, is in a document, or is in use", target)
+		return nil, ops.Errorf(ops.ReasonConflict, "cannot prune %s: it does not match the selector, is defined in the applied files, or is in use", target)
 	}
 	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
 		req.Revision = removals[i].GetRevision()

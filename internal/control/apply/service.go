@@ -226,7 +226,7 @@ func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep
 	}
 	selected := slices.DeleteFunc(slices.Clone(desired), func(d *Document) bool { return len(approved) > 0 && byKey[d.String()] == nil })
 	if len(selected) < len(byKey) {
-		return nil, ops.Invalidf("a step refers to a resource that is not in the files being applied")
+		return nil, ops.Invalidf("an approved plan step refers to a resource that is not in the files being applied")
 	}
 	steps, err := p.plan(selected, desired)
 	if err != nil {

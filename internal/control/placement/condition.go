@@ -39,7 +39,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(none, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == home })
 	}
 	if d.Trusted {
-		add(errors.New("a bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) })
+		add(errors.New("a message bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) })
 	}
 	if d.Zone != "" {
 		add(fmt.Errorf("no available server in zone %s", d.Zone), func(s *argonv1.Server) bool { return record.InZone(s, d.Zone) })

@@ -92,7 +92,7 @@ func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (err error)
 		case err == nil:
 			return nil
 		case errors.Is(err, errNoProgress):
-			err = errors.New("emulation is faster than KVM") // omit the timings, which would differ on every run
+			err = errors.New("emulation is faster than KVM on this host") // omit the timings, which would differ on every run
 		}
 	}
 	return fmt.Errorf("%s exists, but %w", kvmDevice, err)

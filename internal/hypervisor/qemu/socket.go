@@ -12,7 +12,7 @@ import (
 )
 
 // errForeign indicates that the peer on a guest's socket is not the guest's QEMU.
-var errForeign = errors.New("socket belongs to another process")
+var errForeign = errors.New("socket belongs to a process other than the guest's QEMU")
 
 // dial connects to a socket in a guest's directory and verifies that the peer is process pid. The
 // guest's user owns the directory and could plant a symlink to another guest's monitor or to this

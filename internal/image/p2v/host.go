@@ -114,7 +114,7 @@ func (h Host) Inspect(ctx context.Context, disk string) (HostInfo, error) {
 	case info.sum == "":
 		return info, errors.New("no checksum program on the host: install md5sum, openssl, digest, md5 or cksum")
 	case info.Size <= 0:
-		return info, fmt.Errorf("%s seems to be empty", disk)
+		return info, fmt.Errorf("disk %s seems to be empty: its size is zero or unknown", disk)
 	}
 	return info, nil
 }

@@ -108,5 +108,5 @@ func clearDates(f *os.File) error {
 			}
 		}
 	}
-	return errors.New("missing volume descriptor set terminator")
+	return errors.New("cloud-init seed disk is missing its ISO 9660 volume descriptor set terminator")
 }

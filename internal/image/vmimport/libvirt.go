@@ -63,7 +63,7 @@ func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain
 			return nil, err
 		}
 		if base := disk.GetBackingSource(); base != "" && d.SelfContained() {
-			return nil, fmt.Errorf("only %s records that %s has the backing file %.200q, which is missing from the image header: record it in the image with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
+			return nil, fmt.Errorf("%s says that %s has the backing file %.200q, but the image header does not name it: add it with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)
 	}

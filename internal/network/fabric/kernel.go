@@ -420,7 +420,7 @@ func createVeth(name, end, mac string) error {
 	return err
 }
 
-var errVethInUse = errors.New("device is in use: the previous container has not exited yet")
+var errVethInUse = errors.New("network device is in use: the previous container has not exited yet")
 
 // deleteVeth deletes a veth pair if no container has taken its peer end.
 func deleteVeth(end string) error {
@@ -447,7 +447,7 @@ func openTap(name string) (*os.File, error) {
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
 	}
 	if errors.Is(err, unix.EBUSY) {
-		err = errors.New("device is in use: the previous guest has not exited yet")
+		err = errors.New("network device is in use: the previous guest has not exited yet")
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())

@@ -164,7 +164,7 @@ func (d *Device) configure(key wgtypes.Key, wanted []layout.Peer) error {
 		err = c.ConfigureDevice(d.name, *config)
 	}
 	if errors.Is(err, unix.EADDRINUSE) {
-		return fmt.Errorf("something else has UDP port %d open, which WireGuard needs: %w", layout.WireGuardPort, err)
+		return fmt.Errorf("another process has UDP port %d open, which WireGuard needs: %w", layout.WireGuardPort, err)
 	}
 	return err
 }

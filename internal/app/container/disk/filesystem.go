@@ -213,7 +213,7 @@ func (d *Disk) writeMarker(text []byte) (int64, error) {
 		err = f.Sync()
 	}
 	if err != nil {
-		return 0, fmt.Errorf("update format marker: %w", err)
+		return 0, fmt.Errorf("update the marker that tracks formatting of the volume: %w", err)
 	}
 	return size, nil
 }

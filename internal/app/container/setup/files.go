@@ -18,7 +18,7 @@ func (k *creator) placeFiles() (placed []container.Mount, dir *os.File, err erro
 	// Hold only the directory: a file that is open for writing could not be executed.
 	fd, err := unix.OpenTree(unix.AT_FDCWD, filesDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
-		return nil, nil, fmt.Errorf("clone mount of injected files: %w", err)
+		return nil, nil, fmt.Errorf("clone the mount of the files injected into the container: %w", err)
 	}
 	dir = os.NewFile(uintptr(fd), filesDir)
 	for i, f := range k.spec.Files {

@@ -94,7 +94,7 @@ func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) 
 				Suggest(ops.Remedy(ops.ActionListRevisions, "app", req.GetName()))
 		}
 		if i < 0 {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s has no such revision", ops.Resource{Kind: "app", Name: req.GetName()}).
+			return ops.Errorf(ops.ReasonUnsuitable, "%s has no such revision to roll back to", ops.Resource{Kind: "app", Name: req.GetName()}).
 				Suggest(ops.Remedy(ops.ActionListRevisions, "app", req.GetName()))
 		}
 		return applySpec(st, g, apps.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), timestamppb.New(s.Parts.Now()))

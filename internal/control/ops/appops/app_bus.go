@@ -38,11 +38,11 @@ func appBus(_ *catalog.State, g *argonv1.App) error {
 	is.Kind = "bus"
 	switch {
 	case c.GetImageId() != "" || c.GetMessagingGroup() != "" || len(s.GetAllowMessaging()) > 0 || len(c.GetSecrets()) > 0 || len(s.GetTemplate().GetPorts()) > 0 || len(s.GetTemplate().GetNetworks()) > 0:
-		return ops.Invalidf("%s: a bus is built in and cannot have an image, secrets, networks or ports", is)
+		return ops.Invalidf("%s: a message bus is built in and cannot have an image, secrets, networks or ports", is)
 	case s.GetJob() != nil || s.GetEverywhere() || s.GetInstances() > 1:
-		return ops.Invalidf("%s: a bus has exactly one instance: create another bus for more capacity", is)
+		return ops.Invalidf("%s: a message bus has exactly one instance: create another bus for more capacity", is)
 	case len(s.GetVolumes()) > 1 || len(s.GetVolumes()) == 1 && (s.GetVolumes()[0].GetLocal() || s.GetVolumes()[0].GetReadOnly()):
-		return ops.Invalidf("%s: a bus has exactly one volume, which must be replicated", is)
+		return ops.Invalidf("%s: a message bus has exactly one volume, which must be replicated", is)
 	}
 	if len(s.GetVolumes()) == 0 {
 		s.Volumes = []*argonv1.AppVolume{{}}
@@ -55,7 +55,7 @@ func appBus(_ *catalog.State, g *argonv1.App) error {
 	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", cmp.Or(s.GetTemplate().GetMemoryBytes(), defaultInstanceMemory)/100*busMemory)}
 	c.Health = &argonv1.HealthCheck{HttpPath: bus.HealthPath, Port: bus.HealthPort}
 	if overridesBus(given, s) {
-		return ops.Invalidf("%s: its command, environment, health check, volume name and mount path are fixed: omit them", is)
+		return ops.Invalidf("%s: a message bus's command, environment, health check, volume name and mount path are fixed: omit them", is)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	}
 	start := first.GetStart()
 	if start.GetName() == "" {
-		return ops.Invalidf("the first message must name an app")
+		return ops.Invalidf("the first message of the stream must name an app")
 	}
 	m, err := runningInstance(ctx, s.Parts, start.GetName(), start.GetInstance())
 	if err != nil {

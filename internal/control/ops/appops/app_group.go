@@ -53,7 +53,7 @@ func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	}
 	for _, member := range apps.GroupMembers(st, name) {
 		if !slices.Contains(allowed, member) {
-			return ops.Errorf(ops.ReasonInUse, "app %s: app %s is in its messaging group and must leave first, or remain allowed", name, member).
+			return ops.Errorf(ops.ReasonInUse, "app %s: app %s is in its messaging group and must leave the group before its permission is revoked", name, member).
 				Suggest(ops.Remedy(ops.ActionLeaveMessagingGroup, "app", member))
 		}
 	}

@@ -28,7 +28,7 @@ func checkContainerLimits(is ops.Resource, c *argonv1.Container) error {
 // CheckUnpackedImageLimit validates the cluster's limit on container images. Zero selects the default.
 func CheckUnpackedImageLimit(n uint64) error {
 	if n != 0 && (n < minUnpackedImageBytes || n > maxUnpackedImageBytes) {
-		return ops.Invalidf("invalid limit on unpacked images %s (want %s to %s)", humanize.IBytes(n), humanize.IBytes(minUnpackedImageBytes), humanize.IBytes(maxUnpackedImageBytes))
+		return ops.Invalidf("invalid size limit for unpacked images %s (want %s to %s)", humanize.IBytes(n), humanize.IBytes(minUnpackedImageBytes), humanize.IBytes(maxUnpackedImageBytes))
 	}
 	return nil
 }

@@ -13,7 +13,7 @@ func (s Cluster) BackupCluster(ctx context.Context, _ *argonv1.BackupClusterRequ
 	caller := ops.CallerScope(ctx, s.Parts.View.State())
 	if caller.Confined() { // Allow one backup per confined server, because each stays on this server's disk until the caller has read it.
 		if _, busy := s.Backups.LoadOrStore(caller.ConfinedTo, nil); busy {
-			return ops.Errorf(ops.ReasonBusy, "copy the catalog: server %s is already receiving a copy", ops.ServerName(caller.State, caller.ConfinedTo))
+			return ops.Errorf(ops.ReasonBusy, "copy the catalog: server %s is already receiving a copy: try again when it has finished", ops.ServerName(caller.State, caller.ConfinedTo))
 		}
 		defer s.Backups.Delete(caller.ConfinedTo)
 	}

@@ -238,7 +238,7 @@ func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 		}
 	}
 	if slices.Contains(mask, "lease") && set.GetLease().AsDuration() == 0 {
-		return nil, ops.Invalidf("invalid lease 0 (want at least 2s)")
+		return nil, ops.Invalidf("invalid lease duration 0 (want at least 2s)")
 	}
 	if slices.Contains(mask, "replica_grace") && set.GetReplicaGrace().AsDuration() == 0 || slices.Contains(mask, "voter_grace") && set.GetVoterGrace().AsDuration() == 0 {
 		return nil, ops.Invalidf("invalid grace period 0 (want at least 1s)")

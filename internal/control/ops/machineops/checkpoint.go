@@ -242,7 +242,7 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 	for _, id := range record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
 		if owner := volumeops.MachineUsing(st, v); owner != nil && owner.GetMeta().GetId() != m.GetMeta().GetId() {
-			return ops.Errorf(ops.ReasonInUse, "%s: its disk %s now belongs to machine %s", ops.Resource{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "%s: its disk %s now belongs to machine %s, so the checkpoint cannot be restored", ops.Resource{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
 		}
 		if err := volumeops.CheckIdle(st, v, "resuming from checkpoint "+checkpoint); err != nil {
 			return err
@@ -432,7 +432,7 @@ func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCh
 		}
 		switch {
 		case record.BeingTaken(c) && record.ForSuspend(c):
-			return ops.Errorf(ops.ReasonBusy, "%s cannot be removed: its machine is being suspended to it", ops.Resource{Kind: "checkpoint", Name: name})
+			return ops.Errorf(ops.ReasonBusy, "%s cannot be removed: its machine is being suspended, and the checkpoint will hold the machine's memory", ops.Resource{Kind: "checkpoint", Name: name})
 		case c.GetState() == cpRemoving:
 			return nil
 		}

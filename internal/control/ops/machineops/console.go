@@ -22,7 +22,7 @@ type consoleStream = ops.Stream[argonv1.ConsoleRequest, argonv1.ConsoleResponse]
 func (s Machines) Console(ctx context.Context, stream consoleStream) error {
 	first, err := stream.Receive()
 	if errors.Is(err, io.EOF) {
-		return ops.Invalidf("the first message must name the machine")
+		return ops.Invalidf("the first message of the stream must name the machine")
 	}
 	if err != nil {
 		return err

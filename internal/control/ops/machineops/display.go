@@ -15,7 +15,7 @@ type displayStream = ops.Stream[argonv1.DisplayRequest, argonv1.DisplayResponse]
 func (s Machines) Display(ctx context.Context, stream displayStream) error {
 	first, err := stream.Receive()
 	if errors.Is(err, io.EOF) {
-		return ops.Invalidf("the first message must name the machine")
+		return ops.Invalidf("the first message of the stream must name the machine")
 	}
 	if err != nil {
 		return err

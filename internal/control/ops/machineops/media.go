@@ -45,7 +45,7 @@ func addStateVolumes(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argon
 
 func addMedium(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, want volumeops.CreateOptions) error {
 	if len(record.DesiredDisks(m)) >= hypervisor.MaxDisks {
-		return ops.Invalidf("machine %s: no volume slot left for %s (limit %d): detach a disk", m.GetMeta().GetName(), record.FormatEnum(want.Medium), hypervisor.MaxDisks)
+		return ops.Invalidf("machine %s: no disk slot left for the %s drive (limit %d): detach a disk", m.GetMeta().GetName(), record.FormatEnum(want.Medium), hypervisor.MaxDisks)
 	}
 	want.Machine = m.GetMeta().GetId()
 	v, err := volumeops.PlanCreate(p, st, txn, want)

@@ -126,7 +126,7 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	case most != 0 && (most < s.GetMemoryBytes() || most > MaxMemory):
 		return fmt.Errorf("invalid maximum memory %s (want --max-memory %s to %s, or 0)", humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(MaxMemory))
 	case most != 0 && hardware.Plain(s.GetModel()):
-		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: disable hot-plug, use --max-memory 0")
+		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: to disable hot-plug, use --max-memory 0")
 	}
 	return hardware.Check(s.GetModel())
 }

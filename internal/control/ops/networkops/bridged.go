@@ -34,7 +34,7 @@ func planBridged(st *catalog.State, name string, lan *argonv1.Bridged) (*argonv1
 	case lan.GetVlan() > maxVLAN:
 		return nil, ops.Invalidf("%s: invalid VLAN ID (want 1 to %d)", is, maxVLAN)
 	case lan.GetVlan() != 0 && lan.GetNic():
-		return nil, ops.Invalidf("%s: a VLAN gets its own bridge, so the addresses of %s do not need to move to one: do not request a bridge for the NIC", is, bridge)
+		return nil, ops.Invalidf("%s: a VLAN gets its own bridge, so NIC %s does not need one: do not request a bridge for the NIC", is, bridge)
 	}
 	for n := range st.Networks.Values() {
 		if other := n.GetSpec().GetBridged(); other.GetBridge() == bridge && other.GetVlan() == lan.GetVlan() {
@@ -71,7 +71,7 @@ func checkUplink(st *catalog.State, is ops.Resource, lan *argonv1.Bridged) error
 	case lan.GetNic() && nics == 0:
 		return ops.Invalidf("%s: %s is already a bridge: do not request that a bridge be created for it", is, lan.GetBridge())
 	case lan.GetVlan() == 0 && !lan.GetNic() && bridges == 0:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a NIC, not a bridge: request bridges to be created for it, which take over its addresses", is, lan.GetBridge())
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is a NIC, not a bridge: request that each server create a bridge for the NIC and move the NIC's addresses to it", is, lan.GetBridge())
 	}
 	return nil
 }
@@ -168,11 +168,11 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
 	}
 	for m := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
-		return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s: choose another address", is, m.GetMeta().GetName(), a)
+		return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s already: choose another address", is, m.GetMeta().GetName(), a)
 	}
 	lan := n.GetSpec().GetBridged()
 	if a.String() == lan.GetGateway() {
-		return ops.Errorf(ops.ReasonInUse, "%s: the gateway of network %s has %s: choose another address", is, n.GetMeta().GetName(), a)
+		return ops.Errorf(ops.ReasonInUse, "%s: the gateway of network %s has %s already: choose another address", is, n.GetMeta().GetName(), a)
 	}
 	if lan.GetBgpPeer() != nil {
 		return nil // With BGP, routers can forward addresses outside the local subnets.
@@ -197,7 +197,7 @@ func checkOnLink(st *catalog.State, is ops.Resource, a netip.Addr) error {
 		}
 	}
 	if known {
-		return ops.Invalidf("%s: no server has an address in the subnet of %s, so none would answer for it", is, a)
+		return ops.Invalidf("%s: no server has an address in the subnet of %s, so none would answer ARP or NDP requests for it", is, a)
 	}
 	return nil
 }

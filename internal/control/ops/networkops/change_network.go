@@ -100,7 +100,7 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 		a := firstAddress(m)
 		switch {
 		case a.IsValid() && a.String() == lan.GetGateway():
-			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s, so it cannot be the gateway", is, m.GetMachine(), a)
+			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s, so that address cannot be the gateway", is, m.GetMachine(), a)
 		case had.Contains(a) && !has.Contains(a):
 			return ops.Errorf(ops.ReasonInUse, "%s: machine %s has address %s, which is outside range %s", is, m.GetMachine(), a, has).
 				Suggest(ops.RemedyWith(ops.ActionChangeAddress, "machine", m.GetMachine(), old.GetMeta().GetName()))
@@ -111,7 +111,7 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 		for _, text := range a.GetSpec().GetIps() {
 			ip, _ := netip.ParseAddr(text) // validated before it was stored
 			if text == lan.GetGateway() {
-				return ops.Errorf(ops.ReasonInUse, "%s: %s has address %s, so it cannot be the gateway", is, floatingIP, ip)
+				return ops.Errorf(ops.ReasonInUse, "%s: %s has address %s, so that address cannot be the gateway", is, floatingIP, ip)
 			}
 			if lan.GetBgpPeer() == nil && checkOnLink(st, floatingIP, ip) != nil {
 				return ops.Errorf(ops.ReasonInUse, "%s: %s (%s) is reachable only through a BGP peer: remove it first, and then remove the peer", is, floatingIP, ip)

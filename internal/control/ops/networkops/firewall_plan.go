@@ -84,7 +84,7 @@ func checkRule(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewall
 	case s.GetPriority() < 1 || s.GetPriority() > maxPriority:
 		return ops.Invalidf("%s: invalid priority %d (want 1-%d)", is, s.GetPriority(), maxPriority)
 	case len(s.GetFrom()) > maxRulePeers || len(s.GetTo()) > maxRulePeers:
-		return ops.Invalidf("%s: more than %d peers on one side: use a label to group machines", is, maxRulePeers)
+		return ops.Invalidf("%s: more than %d sources or destinations: use a label to group machines", is, maxRulePeers)
 	case len(s.GetPorts()) > maxRanges:
 		return ops.Invalidf("%s: too many port ranges: %d (limit %d)", is, len(s.GetPorts()), maxRanges)
 	}
@@ -108,12 +108,12 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 	machines, others := record.Sides(r.GetSpec())
 	for _, p := range machines {
 		if p.GetSubnet() != "" {
-			return ops.Invalidf("%s: subnet %s is not allowed where machines of network %s must be selected by name or label: a rule applies to their inbound traffic, or with --out to their outbound traffic", is, p.GetSubnet(), n.GetMeta().GetName())
+			return ops.Invalidf("%s: subnet %s is not allowed as the target of the rule: select machines of network %s by name or label (the target is the destination, or with --out the source)", is, p.GetSubnet(), n.GetMeta().GetName())
 		}
 	}
 	for _, p := range others {
 		if p.GetSubnet() == "" && n.GetSpec().GetBridged() != nil {
-			return ops.Invalidf("%s: peers must be given as addresses: Argon does not know the addresses of other hosts in network %s", is, n.GetMeta().GetName())
+			return ops.Invalidf("%s: sources and destinations must be given as addresses: Argon does not know the addresses of other hosts in network %s", is, n.GetMeta().GetName())
 		}
 	}
 	before := slices.Concat(old.GetFrom(), old.GetTo())
@@ -160,7 +160,7 @@ func checkFirewallPeer(st *catalog.State, is ops.Resource, n *argonv1.Network, p
 		}
 		kind.Subnet = subnet.String()
 	default:
-		return ops.Invalidf("%s: a peer must be a machine, a label or a subnet", is)
+		return ops.Invalidf("%s: a source or destination must be a machine, a label or a subnet", is)
 	}
 	return nil
 }

@@ -118,7 +118,7 @@ func freeIP(st *catalog.State, n *argonv1.Network, is ops.Resource, asked string
 	taken, whose := takenSubnets(st)
 	own := record.Subnets(n) // the address may be in the bridged network's own subnets
 	if i := slices.IndexFunc(taken, func(p netip.Prefix) bool { return p.Contains(ip) && !slices.Contains(own, p) }); i >= 0 {
-		return netip.Addr{}, ops.Errorf(ops.ReasonInUse, "%s: %s has %s: choose another address", is, whose[i], ip)
+		return netip.Addr{}, ops.Errorf(ops.ReasonInUse, "%s: %s has %s already: choose another address", is, whose[i], ip)
 	}
 	return ip, checkFreeInBridged(st, n, is, ip)
 }
@@ -312,5 +312,5 @@ func CheckNoFloatingIPs(is ops.Resource, addresses []*argonv1.FloatingIP) error 
 		return ops.Errorf(ops.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", is, strings.Join(names, ", ")).
 			Suggest(ops.Remedy(ops.ActionUpdate, "floating-ip", ""))
 	}
-	return ops.Errorf(ops.ReasonInUse, "%s is used by floating IP %s: remove that first (the floating IP)", is, strings.Join(names, ", "))
+	return ops.Errorf(ops.ReasonInUse, "%s is used by floating IP %s: remove the floating IP first", is, strings.Join(names, ", "))
 }

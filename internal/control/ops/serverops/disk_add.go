@@ -68,7 +68,7 @@ func addDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *argon
 		return nil, err
 	}
 	if disk.Adoptions, err = adoptReplicas(ctx, p, serverID, disk); err != nil {
-		return nil, fmt.Errorf("disk %s is attached, but not all of its replicas are adopted; repeat the command: %w", disk.GetDisk(), err)
+		return nil, fmt.Errorf("disk %s is attached, but not all of its replicas are adopted (reassigned to this server); repeat the command: %w", disk.GetDisk(), err)
 	}
 	return disk, nil
 }
@@ -84,7 +84,7 @@ func attachDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *ar
 	}
 	own, is := p.View.State().Servers.Get(p.ServerID), ops.Resource{Kind: "server", Name: m.GetServer()}
 	if own.GetWitness() || record.LacksRole(own, record.RoleStore) {
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s does not have the role that stores volumes", is).
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s does not have the store role, which is required to store volumes", is).
 			Suggest(ops.RemedyWith(ops.ActionUpdate, "server", is.Name, "roles"))
 	}
 	res, err := p.Disks.Inspect(ctx, m.GetPath())

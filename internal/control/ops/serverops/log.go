@@ -25,7 +25,7 @@ func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream o
 	}
 	if req.GetCursor() != "" {
 		if q.Lines != 0 || req.GetSince() != nil {
-			return ops.Invalidf("read log: give either a cursor, or lines and since")
+			return ops.Invalidf("read log: a cursor cannot be combined with a line count or a start time")
 		}
 		if q.After, err = logfile.ParseCursor(req.GetCursor()); err != nil {
 			return err

@@ -42,7 +42,7 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		return &argonv1.SetServerResponse{Server: apiview.Server(st, server)}, nil
 	}
 	if ops.IsForwarded(ctx) {
-		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s is not the server that received the forwarded request: try again", ops.Resource{Kind: "server", Name: name})
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "the request for %s was forwarded to the wrong server: try again", ops.Resource{Kind: "server", Name: name})
 	}
 	if !placement.Alive(st, id) && address == "" {
 		return nil, ops.Errorf(ops.ReasonServerDown, "%s is not responding: start it first", ops.Resource{Kind: "server", Name: name})

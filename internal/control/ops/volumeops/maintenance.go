@@ -84,7 +84,7 @@ func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error
 func (s Volumes) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
 	view, err := s.updateVolume(ctx, req, func(_ *catalog.State, v *argonv1.Volume) error {
 		if v.GetBase() == nil {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s has no base: it does not depend on an image or another volume", ops.Resource{Kind: "volume", Name: req.GetName()})
+			return ops.Errorf(ops.ReasonUnsuitable, "%s has no base: it does not depend on an image or another volume, so there is nothing to flatten", ops.Resource{Kind: "volume", Name: req.GetName()})
 		}
 		v.Base.Flattening = true
 		return nil

@@ -94,7 +94,7 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 			continue
 		}
 		if err := SetStorage(st, others.of(descendant), next); err != nil {
-			return fmt.Errorf("%s: volumes derived from it must move with it: %w", is, err)
+			return fmt.Errorf("%s: cannot apply the placement to its clones, which must move with it: %w", is, err)
 		}
 		after.Volumes.Put(descendant.GetMeta().GetId(), others.of(descendant))
 	}

@@ -28,11 +28,11 @@ func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	is := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}
 	for _, m := range []*argonv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
 		if m != nil && !record.IsContainer(m) {
-			return ops.Errorf(ops.ReasonInUse, "trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonInUse, "cannot trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
 		}
 	}
 	if v.GetAttachment().GetConnected() {
-		return ops.Errorf(ops.ReasonInUse, "trust %s: a client is connected; end the connection, import or export first", is)
+		return ops.Errorf(ops.ReasonInUse, "cannot trust %s: a client is connected; end the connection, import or export first", is)
 	}
 	if err := CheckImportComplete(v); err != nil {
 		return err

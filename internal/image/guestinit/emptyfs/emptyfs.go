@@ -49,12 +49,12 @@ func Pack(f *os.File) ([]byte, error) {
 			err = add(next / chunkSize)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("pack file system: %w", err)
+			return nil, fmt.Errorf("compress the empty file system image: %w", err)
 		}
 		at = (next/chunkSize + 1) * chunkSize
 	}
 	if err := errors.Join(add(0), w.Close()); err != nil {
-		return nil, fmt.Errorf("pack file system: %w", err)
+		return nil, fmt.Errorf("compress the empty file system image: %w", err)
 	}
 	return out.Bytes(), nil
 }
