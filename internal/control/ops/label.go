@@ -2,6 +2,7 @@ package ops
 
 import (
 	"maps"
+	"slices"
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -11,7 +12,8 @@ import (
 // server to keep all labels in memory.
 const MaxLabels = 32
 
-// SetLabels deletes the labels in remove from a record, then adds those in set.
+// SetLabels deletes the labels in remove from a record, then adds those in set. A label that is
+// set no longer counts as inherited, even if its value is unchanged.
 func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []string) error {
 	if len(set)+len(remove) == 0 {
 		return nil
@@ -33,5 +35,16 @@ func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []
 		return Invalidf("%s: too many labels: %d (limit %d)", is, n, MaxLabels)
 	}
 	meta.Labels = labels
+	meta.InheritedLabels = slices.DeleteFunc(slices.Clone(meta.GetInheritedLabels()), func(k string) bool {
+		_, isSet := set[k]
+		return isSet || slices.Contains(remove, k)
+	})
 	return nil
+}
+
+// InheritLabels gives a new record the labels of its source, so that the same firewall rules select
+// both. It marks the labels as inherited, so that they do not cause the record to be pruned.
+func InheritLabels(meta, source *argonv1.Meta) {
+	meta.Labels = maps.Clone(source.GetLabels())
+	meta.InheritedLabels = slices.Sorted(maps.Keys(source.GetLabels()))
 }

@@ -135,12 +135,13 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 		return nil, ops.AlreadyExists("machine", name)
 	}
 	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, Labels: source.GetMeta().GetLabels()}, Kind: record.KindVM,
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Kind: record.KindVM,
 		Spec:       proto.CloneOf(source.GetSpec()),
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
+	ops.InheritLabels(m.GetMeta(), source.GetMeta())
 	m.Spec.VolumeIds, m.Spec.Ports = nil, nil
 	GuardSecrets(st, m.GetSpec(), txn)
 	if req.GetStopped() {
