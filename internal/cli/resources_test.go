@@ -250,3 +250,39 @@ func TestPrune(t *testing.T) {
 		t.Errorf("got resources %q, want %q", got, want)
 	}
 }
+
+// A clone has its source's labels, but only a label that a user set makes it subject to pruning.
+func TestPruneKeepsClones(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	var stub sync.WaitGroup
+	stub.Go(func() { a.completeRemovals(t.Context()) })
+	t.Cleanup(stub.Wait)
+	const (
+		source = "{kind: machine, name: vm, image: debian, stopped: true, labels: {stack: shop, role: db}}"
+		diff   = "diff -f - --prune -l stack=shop"
+		kept   = "machine twin is not pruned, because it inherited the label stack"
+	)
+	a.must(a.applyTwice(source))
+	a.argon("", "machine", "clone", "vm", "twin", "--stopped", "--no-wait")
+	a.expect("", "get machine -l role=db", 0, "twin") // firewall rules that select the source also cover the clone
+	a.expect(source, diff, 0, kept)
+	_, err := client.Call(t.Context(), a.client.Resources.Prune, &argonv1.PruneRequest{Files: manifest(source), Selector: map[string]string{"stack": "shop"}, Kind: "machine", Name: "twin"})
+	if client.DetailOf(err).GetReason() != argonv1.ErrorReason_ERROR_REASON_CONFLICT {
+		t.Errorf("prune the clone: got %v, want a conflict", err)
+	}
+
+	a.must(a.applyTwice("{kind: machine, name: twin, spec: {cpus: 2}}"))
+	a.argon("", "machine", "set", "twin", "--label", "role=test")
+	a.expect(source, diff, 0, kept)
+
+	a.argon("", "machine", "set", "twin", "--label", "stack=shop")
+	a.expect(source, diff, 1, "machine twin: remove")
+}
+
+func TestApplySeparatesErrors(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect("{kind: app}\n---\n{kind: volume}", "apply -f -", 1, "name is required; standard input, line 3: ")
+	a.expect("{kind: volume, name: a, image: x}\n---\n{kind: volume, name: b, image: z}", "apply -f -", 1, "or the files; standard input, line 3: ")
+}

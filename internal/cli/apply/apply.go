@@ -174,6 +174,7 @@ func readFiles(sess *session.Session, paths []string) (files []*argonv1.Manifest
 	if len(names) == 0 {
 		return nil, fmt.Errorf("no YAML files in %s", strings.Join(paths, ", "))
 	}
+	var problems []string
 	for _, name := range names {
 		var data []byte
 		var failed error
@@ -184,11 +185,14 @@ func readFiles(sess *session.Session, paths []string) (files []*argonv1.Manifest
 			data, failed = os.ReadFile(name)
 		}
 		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("read %s: %w", name, failed))
+			problems = append(problems, fmt.Sprintf("read %s: %v", name, failed))
 		}
 		files = append(files, &argonv1.ManifestFile{Name: name, Content: data})
 	}
-	return files, err
+	if len(problems) > 0 {
+		return nil, errors.New(strings.Join(problems, "; "))
+	}
+	return files, nil
 }
 
 // filesIn expands paths to files, replacing each directory with its YAML files.

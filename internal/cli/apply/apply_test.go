@@ -17,7 +17,7 @@ func readDocuments(sess *session.Session, paths []string) ([]*apply.Document, er
 	if err != nil {
 		return nil, err
 	}
-	return apply.Parse(files)
+	return apply.Parse(files, false)
 }
 
 func TestApplyReadsFiles(t *testing.T) {

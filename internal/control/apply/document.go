@@ -12,17 +12,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
-	yamlv3 "gopkg.in/yaml.v3"
-	"sigs.k8s.io/yaml"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // request returns an empty create request for a kind, or nil if the kind is unknown.
@@ -36,15 +34,13 @@ func request(kind string) proto.Message {
 // Document is the desired state of one resource.
 type Document struct {
 	// Where is the document's location for error messages, such as "shop.yaml, line 3".
-	Where      string
-	Kind, Name string
+	Where string
+	ops.Resource
 	// Request is the resource's create request.
 	Request proto.Message
 	// present holds the fields that the document sets, by schema name, including nested fields.
 	present map[string]any
 }
-
-func (d *Document) String() string { return d.Kind + " " + d.Name }
 
 // Sizes parses a human-readable size into bytes.
 type Sizes func(string) (uint64, error)
@@ -88,40 +84,17 @@ func blank(part []byte) bool {
 	return true
 }
 
-// checkSingle rejects text after the first YAML document. The decoder ignores such text, so the
-// resources in it would be pruned.
-func checkSingle(text []byte) error {
-	var node yamlv3.Node
-	documents := yamlv3.NewDecoder(bytes.NewReader(text))
-	if err := documents.Decode(&node); err != nil {
-		return err
-	}
-	if err := documents.Decode(&node); !errors.Is(err, io.EOF) {
-		return errors.New(`unexpected text after the end of the document: separate documents with a "---" line`)
-	}
-	return nil
-}
-
 func readOne(text []byte, sizes Sizes) (*Document, error) {
-	var data []byte
-	err := checkAliases(text)
-	if err == nil {
-		data, err = yaml.YAMLToJSONStrict(text)
-	}
-	if err == nil {
-		err = checkSingle(text)
-	}
+	value, err := decodeYAML(text)
 	if err != nil {
 		return nil, errors.New(strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " "))
 	}
-	var fields map[string]any
-	numbers := json.NewDecoder(bytes.NewReader(data))
-	numbers.UseNumber()
-	if err := numbers.Decode(&fields); err != nil {
+	fields, ok := value.(map[string]any)
+	if !ok {
 		return nil, errors.New("document must be a map of fields, such as kind: app")
 	}
 	kind, _ := fields["kind"].(string)
-	d := &Document{Kind: kind, Request: request(kind)}
+	d := &Document{Resource: ops.Resource{Kind: kind}, Request: request(kind)}
 	if d.Request == nil {
 		return nil, fmt.Errorf("invalid kind %v (want one of %s)", fields["kind"], strings.Join(Kinds, ", "))
 	}
@@ -133,7 +106,8 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 	if d.present, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
 	}
-	if data, err = json.Marshal(d.present); err != nil {
+	data, err := json.Marshal(d.present)
+	if err != nil {
 		return nil, err
 	}
 	if err := protojson.Unmarshal(data, d.Request); err != nil {
@@ -146,12 +120,12 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 
 // Sort puts documents in creation order and rejects duplicates.
 func Sort(list []*Document) (err error) {
-	seen := map[string]*Document{}
+	seen := map[ops.Resource]*Document{}
 	for _, d := range list {
-		if other := seen[d.String()]; other != nil {
+		if other := seen[d.Resource]; other != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %s is already defined in %s", d.Where, d, other.Where))
 		}
-		seen[d.String()] = d
+		seen[d.Resource] = d
 	}
 	slices.SortStableFunc(list, func(a, b *Document) int { return a.rank() - b.rank() })
 	return err

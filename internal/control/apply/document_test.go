@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -44,5 +46,14 @@ func TestPruneRefusesEmptyFile(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "b.yaml has no documents") {
 			t.Errorf("Prune with b.yaml = %q returned %v, want an error about the empty file", content, err)
 		}
+	}
+}
+
+// Scalars and merge keys keep the meaning that they have in Kubernetes manifests, but keys are text.
+func TestReadYAMLForms(t *testing.T) {
+	want := &argonv1.CreateVolumeRequest{Name: "a", On: "s1", SizeBytes: 1e9, Replicas: 3, Trust: true, Labels: map[string]string{"1": "2026-01-02", "b": "hi"}}
+	d := read(t, "{<<: [{kind: volume, replicas: 1}, {kind: app}], name: a, on: s1, sizeBytes: 1e9, replicas: 0x3, trust: yes, labels: {1: 2026-01-02, b: !!binary aGk=}}")
+	if !proto.Equal(d.Request, want) {
+		t.Errorf("got %v, want %v", d.Request, want)
 	}
 }

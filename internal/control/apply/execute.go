@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // This file executes a step by calling operations.
@@ -99,7 +100,7 @@ func writeFloatingIP(ctx context.Context, c Service, s Step, _ *argonv1.ApplyRes
 }
 
 func namesMachines(s Step) bool {
-	return slices.ContainsFunc(References(s.desired), func(r Reference) bool { return r.Kind == "machine" })
+	return slices.ContainsFunc(References(s.desired), func(r Reference) bool { return r.Kind == catalog.KindMachine })
 }
 
 // protection returns the new deletion protection, or nil if the step does not change it.
@@ -129,7 +130,8 @@ func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMac
 	if err != nil {
 		return err
 	}
-	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision}
+	// Set only the document's labels: the labels that a clone inherited must stay marked as inherited.
+	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: labelsOf(s.Request), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision}
 	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // Ports are handled below.
 	had, want := now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts()
 	lacks := func(list []*argonv1.PublishedPort, p *argonv1.PublishedPort) bool {

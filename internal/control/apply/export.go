@@ -31,14 +31,14 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 	if err != nil {
 		return nil, err
 	}
-	if req.GetName() != "" && now.resources[req.GetKind()+" "+req.GetName()] == nil {
+	if req.GetName() != "" && now.resources[resource(req.GetKind(), req.GetName())] == nil {
 		return nil, ops.NotFound(req.GetKind(), req.GetName())
 	}
 	page, next, err := ops.Page(req, now.listEntries, func(e listEntry) bool {
-		if req.GetKind() != "" && req.GetKind() != e.kind.name {
+		if req.GetKind() != "" && req.GetKind() != e.kind.name() {
 			return false
 		}
-		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name != "volume" || !now.partOfMachine(e.name))
+		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name() != catalog.KindVolume || !now.partOfMachine(e.name))
 		return listed && ops.HasLabels(e.labels, req.GetSelector())
 	})
 	if err != nil {
@@ -50,7 +50,7 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 		if err != nil {
 			return nil, err
 		}
-		res.Resources = append(res.Resources, &argonv1.Resource{Kind: e.kind.name, Name: e.name, Labels: e.labels, Document: document})
+		res.Resources = append(res.Resources, &argonv1.Resource{Kind: e.kind.name(), Name: e.name, Labels: e.labels, Document: document})
 	}
 	return res, nil
 }
@@ -78,8 +78,8 @@ type listEntry struct {
 func (p *State) listEntries(string) iter.Seq2[string, listEntry] {
 	return func(yield func(string, listEntry) bool) {
 		for i, k := range kinds {
-			for _, name := range p.namesOf(k.name) {
-				if !yield(fmt.Sprintf("%02d/%s", i, name), listEntry{k, name, labelsOf(p.resources[k.name+" "+name])}) {
+			for _, name := range p.namesOf(k.name()) {
+				if !yield(fmt.Sprintf("%02d/%s", i, name), listEntry{k, name, labelsOf(p.resources[resource(k.name(), name)])}) {
 					return
 				}
 			}
@@ -90,8 +90,8 @@ func (p *State) listEntries(string) iter.Seq2[string, listEntry] {
 // namesOf returns the sorted names of the resources of a kind.
 func (p *State) namesOf(kind string) (names []string) {
 	for key := range p.resources {
-		if name, ok := strings.CutPrefix(key, kind+" "); ok {
-			names = append(names, name)
+		if key.Kind == kind {
+			names = append(names, key.Name)
 		}
 	}
 	slices.Sort(names)
@@ -100,13 +100,13 @@ func (p *State) namesOf(kind string) (names []string) {
 
 // export returns the YAML document of a resource.
 func (p *State) export(k kind, name string) (string, error) {
-	request := proto.Clone(p.resources[k.name+" "+name])
+	request := proto.Clone(p.resources[resource(k.name(), name)])
 	if k.export != nil {
 		k.export(p, request)
 	}
-	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name}}, encodeMessage(request.ProtoReflect())...))
+	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name()}}, encodeMessage(request.ProtoReflect())...))
 	if err != nil {
-		return "", fmt.Errorf("export %s %s: %w", k.name, name, err)
+		return "", fmt.Errorf("export %s %s: %w", k.name(), name, err)
 	}
 	return string(text), nil
 }
@@ -116,7 +116,7 @@ func (p *State) exportVolume(request proto.Message) {
 	v := p.volumes[out.GetName()]
 	out.Image = p.imageName(v)
 	if driver.Of(v).Local {
-		out.On = p.names["server "+driver.Home(v)]
+		out.On = p.names[resource(catalog.KindServer, driver.Home(v))]
 	}
 }
 
@@ -125,7 +125,7 @@ func (p *State) imageName(v *argonv1.Volume) string {
 	if v.GetImageId() == "" {
 		return ""
 	}
-	return p.names["image "+v.GetImageId()]
+	return p.names[resource(catalog.KindImage, v.GetImageId())]
 }
 
 // exportMachine rewrites a machine's request so that the volumes that were created with the machine
@@ -149,7 +149,7 @@ func (p *State) exportMachine(request proto.Message) {
 // bootDisk returns the disk that was created with a machine and the name of its image. It returns
 // nil if there is no such disk or the image no longer exists.
 func (p *State) bootDisk(machine string) (disk *argonv1.Volume, image string) {
-	m, _ := p.resources["machine "+machine].(*argonv1.CreateMachineRequest)
+	m, _ := p.resources[resource(catalog.KindMachine, machine)].(*argonv1.CreateMachineRequest)
 	disks := m.GetSpec().GetVolumeIds()
 	i := slices.IndexFunc(disks, func(v string) bool { return !p.auxiliary[v] })
 	if i < 0 || p.ownerOf(disks[i]) != machine {

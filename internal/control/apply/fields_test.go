@@ -16,7 +16,7 @@ func TestFieldPathsExist(t *testing.T) {
 			for name := range strings.SplitSeq(path, ".") {
 				field := message.Fields().ByName(protoreflect.Name(name))
 				if field == nil {
-					t.Errorf("%s: %s: %s has no field %s", k.name, path, message.Name(), name)
+					t.Errorf("%s: %s: %s has no field %s", k.name(), path, message.Name(), name)
 					break
 				}
 				message = field.Message()

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -18,7 +19,7 @@ import (
 func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	for _, d := range documents {
 		var fields creationFields
-		switch have := p.resources[d.String()].(type) {
+		switch have := p.resources[d.Resource].(type) {
 		case *argonv1.CreateVolumeRequest:
 			fields = p.volumeCreationFields(d.Request.(*argonv1.CreateVolumeRequest))
 		case *argonv1.CreateMachineRequest:
@@ -48,7 +49,7 @@ func addIf(list *[]string, field string, condition bool) {
 func (p *State) volumeCreationFields(want *argonv1.CreateVolumeRequest) (f creationFields) {
 	v := p.volumes[want.GetName()]
 	addIf(&f.different, "image", p.otherImage(v, want.GetImage()))
-	addIf(&f.different, "on", want.GetOn() != "" && want.GetOn() != p.names["server "+driver.Home(v)])
+	addIf(&f.different, "on", want.GetOn() != "" && want.GetOn() != p.names[resource(catalog.KindServer, driver.Home(v))])
 	addIf(&f.different, "trust", want.GetTrust() && !record.Trusted(v))
 	addIf(&f.unknown, "snapshotVolume", want.GetSnapshotVolume() != "")
 	addIf(&f.unknown, "snapshot", want.GetSnapshot() != "")
@@ -80,7 +81,7 @@ func (p *State) machineCreationFields(have, want *argonv1.CreateMachineRequest) 
 
 // otherImage reports whether image is set, and is not the image that v was created from.
 func (p *State) otherImage(v *argonv1.Volume, image string) bool {
-	return image != "" && (v.GetImageId() == "" || image != p.names["image "+v.GetImageId()])
+	return image != "" && (v.GetImageId() == "" || image != p.names[resource(catalog.KindImage, v.GetImageId())])
 }
 
 // otherStorage reports whether want has storage constraints that differ from those of v.

@@ -1,17 +1,23 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// kind describes one kind of document. It drives parsing, planning, applying, exporting, watching
-// and pruning. The catalog's descriptor of the same kind covers storage and replication.
+// kind extends a record kind of the catalog, whose descriptor covers storage and replication. It
+// drives parsing, planning, applying, exporting, watching and pruning. The two cannot be one value,
+// because this part calls operations, which the catalog must not import.
 type kind struct {
-	name string
+	// record is the kind's name in the catalog.
+	record string
+	// alias is the kind's name in documents, if it differs from record.
+	alias string
 	// request is an empty create request, which is the schema of the documents.
 	request proto.Message
 	// changeable lists the fields, with their subfields, that can change after creation.
@@ -31,10 +37,23 @@ type kind struct {
 	remove func(context.Context, Service, *argonv1.PruneRequest) error
 }
 
+// name returns the kind's name in documents.
+func (k kind) name() string { return cmp.Or(k.alias, k.record) }
+
+// kindFirewall is the name of catalog.KindFirewallRule in documents, and the name of its command.
+const kindFirewall = "firewall"
+
+// referencedKinds are the kinds that documents can refer to but not define.
+var referencedKinds = []kind{
+	{record: catalog.KindImage, read: (*State).readImages},
+	{record: catalog.KindSecret, read: (*State).readSecrets},
+	{record: catalog.KindServer, read: (*State).readServers},
+}
+
 // kinds is in dependency order: a resource refers only to resources of earlier kinds.
 var kinds = []kind{
 	{
-		name:       "network",
+		record:     catalog.KindNetwork,
 		request:    &argonv1.CreateNetworkRequest{},
 		changeable: []string{"spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer"},
 		defaulted:  []string{"spec.overlay.subnets"},
@@ -42,7 +61,7 @@ var kinds = []kind{
 		write:      writeNetwork,
 	},
 	{
-		name:       "volume",
+		record:     catalog.KindVolume,
 		request:    &argonv1.CreateVolumeRequest{},
 		changeable: []string{"deletion_protection", "size_bytes", "replicas", "storage", "labels"},
 		createOnly: []string{"image", "snapshot_volume", "snapshot", "on", "trust"},
@@ -53,7 +72,7 @@ var kinds = []kind{
 		remove:     removeVolume,
 	},
 	{
-		name:    "machine",
+		record:  catalog.KindMachine,
 		request: &argonv1.CreateMachineRequest{},
 		changeable: []string{
 			"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
@@ -74,7 +93,7 @@ var kinds = []kind{
 		remove: removeMachine,
 	},
 	{
-		name:       "app",
+		record:     catalog.KindApp,
 		request:    &argonv1.CreateAppRequest{},
 		changeable: []string{"deletion_protection", "labels", "spec"},
 		defaulted:  []string{"spec.template.memory_bytes", "spec.template.stop_timeout", "spec.template.networks", "spec.template.container.secrets.path", "spec.job.tasks"},
@@ -83,7 +102,8 @@ var kinds = []kind{
 		remove:     removeApp,
 	},
 	{
-		name:       "firewall",
+		record:     catalog.KindFirewallRule,
+		alias:      kindFirewall,
 		request:    &argonv1.CreateFirewallRuleRequest{},
 		changeable: []string{"spec.priority", "spec.action", "spec.egress", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
 		defaulted:  []string{"spec.priority"},
@@ -91,7 +111,7 @@ var kinds = []kind{
 		write:      writeFirewallRule,
 	},
 	{
-		name:       "floating-ip",
+		record:     catalog.KindFloatingIP,
 		request:    &argonv1.CreateFloatingIPRequest{},
 		changeable: []string{"spec.to"},
 		read:       (*State).readFloatingIPs,
@@ -102,7 +122,7 @@ var kinds = []kind{
 // Kinds lists the names of the document kinds in dependency order.
 var Kinds = func() (names []string) {
 	for _, k := range kinds {
-		names = append(names, k.name)
+		names = append(names, k.name())
 	}
 	return names
 }()
@@ -110,7 +130,7 @@ var Kinds = func() (names []string) {
 // kindNamed returns the descriptor of a kind, or nil if there is no such kind.
 func kindNamed(name string) *kind {
 	for i := range kinds {
-		if kinds[i].name == name {
+		if kinds[i].name() == name {
 			return &kinds[i]
 		}
 	}

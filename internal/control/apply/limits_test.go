@@ -8,7 +8,7 @@ import (
 )
 
 func parseText(text string) ([]*Document, error) {
-	return Parse([]*argonv1.ManifestFile{{Name: "f.yaml", Content: []byte(text)}})
+	return Parse([]*argonv1.ManifestFile{{Name: "f.yaml", Content: []byte(text)}}, false)
 }
 
 // A server parses manifests, so aliases must not turn a small file into a large allocation.

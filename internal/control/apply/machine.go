@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // alignMachine rewrites have, which describes an existing machine, so that it can be compared field
@@ -16,7 +17,7 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
 	// volume beyond it.
 	sizeOf := func(volume string, desired uint64) uint64 {
-		v, _ := p.resources["volume "+volume].(*argonv1.CreateVolumeRequest)
+		v, _ := p.resources[resource(catalog.KindVolume, volume)].(*argonv1.CreateVolumeRequest)
 		if desired > v.GetSizeBytes() {
 			resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: desired})
 		}
@@ -49,7 +50,7 @@ func (p *State) replicasOf(volume string, desired uint32) uint32 {
 	if desired == 0 {
 		return 0
 	}
-	v, _ := p.resources["volume "+volume].(*argonv1.CreateVolumeRequest)
+	v, _ := p.resources[resource(catalog.KindVolume, volume)].(*argonv1.CreateVolumeRequest)
 	return v.GetReplicas()
 }
 

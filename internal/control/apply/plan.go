@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
@@ -55,7 +56,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	for _, d := range selected {
 		err = errors.Join(err, p.checkReferences(d, desired))
 		Rename(d.Request, p.nameOf)
-		have := p.resources[d.String()]
+		have := p.resources[d.Resource]
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.template.container.imageId is required", d.Where, d))
 		}
@@ -70,7 +71,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			continue
 		}
 		have = proto.Clone(have)
-		s := Step{Document: d, desired: have, revision: p.revisions[d.String()]}
+		s := Step{Document: d, desired: have, revision: p.meta[d.Resource].GetRevision()}
 		switch have := have.(type) {
 		case *argonv1.CreateMachineRequest:
 			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
@@ -135,15 +136,15 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 			return slices.ContainsFunc(desired, func(d *Document) bool { return d.Kind == kind && d.Name == name })
 		}
 		switch {
-		case p.names[r.Kind+" "+r.Name] != "", has(r.Kind, r.Name), r.Kind == "network" && r.Name == "":
-		case r.Kind == "machine" && (has("app", r.Name) || has("app", instanceSuffix.ReplaceAllString(r.Name, ""))):
+		case p.names[resource(r.Kind, r.Name)] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
+		case r.Kind == catalog.KindMachine && (has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // it may be in a registry
-		case d.Kind == "machine" && r.Kind == "image" && strings.Contains(r.Name, "://"): // it will be downloaded
-		case r.Kind == "app image", r.Kind == "image" && isFile(r.Name):
+		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
+		case r.Kind == "app image", r.Kind == catalog.KindImage && isFile(r.Name):
 			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
-		case r.Kind == "secret":
+		case r.Kind == catalog.KindSecret:
 			err = errors.Join(err, ops.WithRemedies(fmt.Errorf("%s: %s: %s: secret %q not found", d.Where, d, r.Field, r.Name),
-				ops.Remedy(ops.ActionCreate, "secret", r.Name)))
+				ops.Remedy(ops.ActionCreate, catalog.KindSecret, r.Name)))
 		default:
 			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %s %q not found in the cluster or the files", d.Where, d, r.Field, r.Kind, r.Name))
 		}

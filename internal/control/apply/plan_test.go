@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
@@ -85,7 +86,7 @@ func TestApplyPlans(t *testing.T) {
 
 // A second apply must recognise an image whose stored source has no credentials.
 func TestApplyFindsImageByRedactedURL(t *testing.T) {
-	p := &State{names: map[string]string{"image https://xxxxx@host/a.img": "a"}}
+	p := &State{names: map[ops.Resource]string{resource("image", "https://xxxxx@host/a.img"): "a"}}
 	if got := p.nameOf(Reference{Kind: "image", Name: "https://u:secret@host/a.img"}); got != "a" {
 		t.Errorf("got %q", got)
 	}

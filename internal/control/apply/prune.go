@@ -3,7 +3,6 @@ package apply
 import (
 	"context"
 	"fmt"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -11,153 +10,188 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
-// Prune removes one resource, after checking that a new plan would still remove it.
+// Prune removes one resource. The cluster may have changed since the plan, so it checks against the
+// current state that the resource is still selected and unused.
 func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1.PruneResponse, error) {
 	if len(req.GetSelector()) == 0 {
 		return nil, ops.Invalidf("pruning requires a label selector")
 	}
-	if err := checkPrunable(req.GetFiles(), req.GetSelector()); err != nil {
-		return nil, err
-	}
-	desired, now, err := c.load(ctx, req.GetFiles())
+	desired, now, err := c.load(ctx, req.GetFiles(), true)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := now.Plan(desired); err != nil {
-		return nil, ops.Invalidf("%w", err)
-	}
-	removals, _, err := now.planPrune(desired, req.GetSelector())
-	if err != nil {
-		return nil, err
-	}
-	target := ops.Resource{Kind: req.GetKind(), Name: req.GetName()}
-	i := slices.IndexFunc(removals, func(r *argonv1.PruneStep) bool { return keyOf(r.GetResource()) == target.String() })
-	if i < 0 {
+	p, target := newPruner(now, desired, req.GetSelector()), resource(req.GetKind(), req.GetName())
+	if !p.matches(target) || p.reasonToKeep(target) != "" {
 		return nil, ops.Errorf(ops.ReasonConflict, "cannot prune %s: it does not match the selector, is defined in the applied files, or is in use", target)
 	}
-	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
-		req.Revision = removals[i].GetRevision()
+	removal := now.removal(target)
+	if err := p.check(removal); err != nil {
+		return nil, err
 	}
-	if err := kindNamed(req.GetKind()).remove(ctx, c, req); err != nil {
+	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
+		req.Revision = removal.GetRevision()
+	}
+	if err := kindNamed(target.Kind).remove(ctx, c, req); err != nil {
 		return nil, err
 	}
 	return &argonv1.PruneResponse{}, nil
 }
 
-// checkPrunable refuses to prune if a file has no documents. A failed template or download usually
-// leaves an empty file, and pruning would remove every resource that the file defined.
-func checkPrunable(files []*argonv1.ManifestFile, selector map[string]string) error {
-	if len(selector) == 0 {
-		return nil
-	}
-	for _, f := range files {
-		if list, err := Read(f.GetName(), f.GetContent(), bytesize.Parse); err == nil && len(list) == 0 {
-			return ops.Invalidf("prune: %s has no documents; delete the file if you want its resources removed", f.GetName())
-		}
-	}
-	return nil
-}
-
 // planPrune returns the removals for a selector, dependents first, and a warning for each matching
-// resource that is kept because it is in use. An empty selector removes nothing. It must be called
-// after Plan, which resolves the documents' references.
+// resource that is kept. An empty selector removes nothing.
 func (p *State) planPrune(desired []*Document, selector map[string]string) (removals []*argonv1.PruneStep, warnings []string, err error) {
 	if len(selector) == 0 {
 		return nil, nil, nil
 	}
-	declared := map[string]bool{}
-	var users []user
-	for _, d := range desired {
-		declared[d.String()] = true
-		users = append(users, newUser(d.String(), d.Request))
-	}
-	removed := map[string]bool{}
+	pruner := newPruner(p, desired, selector)
 	for _, k := range slices.Backward(kinds) {
-		for _, name := range p.namesOf(k.name) {
-			key := k.name + " " + name
-			withMachine := k.name == "volume" && p.ownerOf(name) != ""
-			if k.remove != nil && !declared[key] && !withMachine && ops.HasLabels(labelsOf(p.resources[key]), selector) {
-				removed[key] = true
-				removals = append(removals, p.removal(k.name, name))
+		for _, name := range p.namesOf(k.name()) {
+			key := resource(k.name(), name)
+			if !pruner.matches(key) {
+				continue
 			}
-		}
-	}
-	for _, key := range slices.Sorted(maps.Keys(p.resources)) {
-		users = append(users, newUser(key, p.resources[key]))
-	}
-	// A resource that is kept also keeps its own dependencies, so repeat until nothing changes.
-	for before := -1; before != len(removals); {
-		before = len(removals)
-		removals = slices.DeleteFunc(removals, func(r *argonv1.PruneStep) bool {
-			key := keyOf(r.GetResource())
-			i := slices.IndexFunc(users, func(u user) bool { return !removed[u.key] && u.needs(r) })
-			if i >= 0 {
-				delete(removed, key)
-				warnings = append(warnings, fmt.Sprintf("%s is not pruned, because %s depends on it", key, users[i].key))
+			if reason := pruner.reasonToKeep(key); reason != "" {
+				warnings = append(warnings, fmt.Sprintf("%s is not pruned, because %s", key, reason))
+				continue
 			}
-			return i >= 0
-		})
-	}
-	for _, r := range removals {
-		if i := slices.IndexFunc(r.GetVolumes(), func(v string) bool { return declared["volume "+v] }); i >= 0 {
-			return nil, nil, ops.Errorf(ops.ReasonInUse, "pruning %s would destroy volume %s, which is in a document that is being applied", keyOf(r.GetResource()), r.GetVolumes()[i])
-		}
-		if err := p.checkUnprotected(r); err != nil {
-			return nil, nil, err
+			r := p.removal(key)
+			if err := pruner.check(r); err != nil {
+				return nil, nil, err
+			}
+			removals = append(removals, r)
 		}
 	}
 	return removals, warnings, nil
 }
 
-// ownerOf returns the name of the machine whose removal destroys a volume, or "".
-func (p *State) ownerOf(volume string) string {
-	return p.names["machine "+p.volumes[volume].GetOwnerMachineId()]
+// pruner decides for one resource at a time whether it may be pruned.
+type pruner struct {
+	state    *State
+	selector map[string]string
+	// declared holds the resources that have a document.
+	declared map[ops.Resource]bool
+	// users holds the documents, followed by the existing resources.
+	users []user
 }
 
-func (p *State) removal(kind, name string) *argonv1.PruneStep {
-	key := kind + " " + name
-	r := &argonv1.PruneStep{Resource: &argonv1.ResourceRef{Kind: kind, Name: name}, Revision: p.revisions[key], Running: p.running[key]}
-	if m, ok := p.resources[key].(*argonv1.CreateMachineRequest); ok {
-		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool { return p.ownerOf(v) != name })
+// newPruner returns a pruner. It resolves the references in the documents to names.
+func newPruner(state *State, desired []*Document, selector map[string]string) pruner {
+	p := pruner{state: state, selector: selector, declared: map[ops.Resource]bool{}}
+	for _, d := range desired {
+		Rename(d.Request, state.nameOf)
+		p.declared[d.Resource] = true
+		p.users = append(p.users, newUser(d.Resource, d.Request))
 	}
-	return r
+	for _, k := range kinds {
+		for _, name := range state.namesOf(k.name()) {
+			key := resource(k.name(), name)
+			p.users = append(p.users, newUser(key, state.resources[key]))
+		}
+	}
+	return p
 }
 
-// checkUnprotected fails if a removal would destroy a resource with deletion protection. The remove
-// operations check this too, but only after earlier removals have happened.
-func (p *State) checkUnprotected(r *argonv1.PruneStep) error {
-	all := []*argonv1.ResourceRef{r.GetResource()}
+// matches reports whether a resource exists, has the selector's labels and is in no document. A
+// volume that belongs to a machine never matches, because it is removed only with the machine.
+func (p pruner) matches(key ops.Resource) bool {
+	meta := p.state.meta[key]
+	if meta == nil || p.declared[key] || key.Kind == catalog.KindVolume && p.state.ownerOf(key.Name) != "" {
+		return false
+	}
+	return kindNamed(key.Kind).remove != nil && ops.HasLabels(meta.GetLabels(), p.selector)
+}
+
+// inheritedLabel returns the key of a selected label that a resource inherited, or "". No user put
+// such a resource into the pruned set.
+func (p pruner) inheritedLabel(key ops.Resource) string {
+	for _, label := range p.state.meta[key].GetInheritedLabels() {
+		if _, selected := p.selector[label]; selected {
+			return label
+		}
+	}
+	return ""
+}
+
+// reasonToKeep returns the reason why a matching resource must not be pruned, or "".
+func (p pruner) reasonToKeep(key ops.Resource) string {
+	if label := p.inheritedLabel(key); label != "" {
+		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
+	}
+	if u, ok := p.remainingUser(key, map[ops.Resource]bool{}); ok {
+		return fmt.Sprintf("%s depends on it", u)
+	}
+	return ""
+}
+
+// remainingUser returns a document or resource that depends on key and is not pruned itself.
+// visited holds the resources that the search has reached, because dependencies can form cycles.
+func (p pruner) remainingUser(key ops.Resource, visited map[ops.Resource]bool) (_ ops.Resource, ok bool) {
+	visited[key] = true
+	removal := p.state.removal(key)
+	for _, u := range p.users {
+		if visited[u.key] || !u.needs(removal) {
+			continue
+		}
+		if !p.matches(u.key) || p.inheritedLabel(u.key) != "" {
+			return u.key, true
+		}
+		if _, ok := p.remainingUser(u.key, visited); ok {
+			return u.key, true
+		}
+	}
+	return ops.Resource{}, false
+}
+
+// check fails if a removal would destroy a declared volume or a protected resource.
+func (p pruner) check(r *argonv1.PruneStep) error {
+	destroyed := []ops.Resource{keyOf(r.GetResource())}
 	for _, v := range r.GetVolumes() {
-		all = append(all, &argonv1.ResourceRef{Kind: "volume", Name: v})
+		if p.declared[resource(catalog.KindVolume, v)] {
+			return ops.Errorf(ops.ReasonInUse, "pruning %s would destroy volume %s, which is in a document that is being applied", destroyed[0], v)
+		}
+		destroyed = append(destroyed, resource(catalog.KindVolume, v))
 	}
-	for _, one := range all {
-		m, ok := p.resources[keyOf(one)].(interface{ GetDeletionProtection() bool })
-		if err := ops.CheckUnprotected(one.GetKind(), &argonv1.Meta{Name: one.GetName(), DeletionProtection: ok && m.GetDeletionProtection()}); err != nil {
+	// The remove operations check the protection too, but only after earlier removals have happened.
+	for _, key := range destroyed {
+		if err := ops.CheckUnprotected(key.Kind, p.state.meta[key]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// ownerOf returns the name of the machine whose removal destroys a volume, or "".
+func (p *State) ownerOf(volume string) string {
+	return p.names[resource(catalog.KindMachine, p.volumes[volume].GetOwnerMachineId())]
+}
+
+func (p *State) removal(key ops.Resource) *argonv1.PruneStep {
+	r := &argonv1.PruneStep{Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.meta[key].GetRevision(), Running: p.running[key]}
+	if m, ok := p.resources[key].(*argonv1.CreateMachineRequest); ok {
+		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool { return p.ownerOf(v) != key.Name })
+	}
+	return r
+}
+
 // user is a document or an existing resource, together with the resources that it depends on.
 type user struct {
-	key string
-	// uses holds the keys of the resources that the document or resource refers to.
-	uses map[string]bool
+	key ops.Resource
+	// uses holds the resources that the document or resource refers to.
+	uses map[ops.Resource]bool
 	// mounts match the names of the volumes that the document or resource mounts.
 	mounts []*regexp.Regexp
 }
 
-func newUser(key string, request proto.Message) user {
-	u := user{key: key, uses: map[string]bool{}}
+func newUser(key ops.Resource, request proto.Message) user {
+	u := user{key: key, uses: map[ops.Resource]bool{}}
 	for _, r := range References(request) {
-		u.uses[r.Kind+" "+r.Name] = true
-		if r.Kind == "machine" { // it may be an instance of an app
-			u.uses["app "+r.Name], u.uses["app "+instanceSuffix.ReplaceAllString(r.Name, "")] = true, true
+		u.uses[resource(r.Kind, r.Name)] = true
+		if r.Kind == catalog.KindMachine { // it may be an instance of an app
+			u.uses[resource(catalog.KindApp, r.Name)], u.uses[resource(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
 		}
 	}
 	var volumes []*argonv1.AppVolume
@@ -166,7 +200,7 @@ func newUser(key string, request proto.Message) user {
 		volumes = r.GetVolumes()
 	case *argonv1.CreateAppRequest:
 		volumes = r.GetSpec().GetVolumes()
-		u.uses["app "+r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup()] = true
+		u.uses[resource(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true
 	}
 	for _, v := range volumes {
 		pattern := strings.ReplaceAll(regexp.QuoteMeta(v.GetName()), regexp.QuoteMeta("{instance}"), "[0-9]+")
@@ -180,9 +214,9 @@ func newUser(key string, request proto.Message) user {
 // needs reports whether u depends on anything that a removal destroys.
 func (u user) needs(r *argonv1.PruneStep) bool {
 	usesVolume := func(name string) bool {
-		return u.uses["volume "+name] || slices.ContainsFunc(u.mounts, func(re *regexp.Regexp) bool { return re.MatchString(name) })
+		return u.uses[resource(catalog.KindVolume, name)] || slices.ContainsFunc(u.mounts, func(re *regexp.Regexp) bool { return re.MatchString(name) })
 	}
-	if r.GetResource().GetKind() == "volume" {
+	if r.GetResource().GetKind() == catalog.KindVolume {
 		return usesVolume(r.GetResource().GetName())
 	}
 	return u.uses[keyOf(r.GetResource())] || slices.ContainsFunc(r.GetVolumes(), usesVolume)

@@ -3,6 +3,8 @@ package apply
 import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Reference is a reference from a request to another resource.
@@ -13,19 +15,19 @@ type Reference struct {
 // referenceFields maps the full name of each field that refers to a resource to the resource's
 // kind.
 var referenceFields = map[protoreflect.FullName]string{
-	"argon.v1.NetworkInterface.network_id":         "network",
-	"argon.v1.FloatingIPSpec.network_id":           "network",
-	"argon.v1.FirewallRuleSpec.network_id":         "network",
-	"argon.v1.MachineSpec.volume_ids":              "volume",
-	"argon.v1.FloatingIPTarget.machine_id":         "machine",
-	"argon.v1.FirewallPeer.machine_id":             "machine",
+	"argon.v1.NetworkInterface.network_id":         catalog.KindNetwork,
+	"argon.v1.FloatingIPSpec.network_id":           catalog.KindNetwork,
+	"argon.v1.FirewallRuleSpec.network_id":         catalog.KindNetwork,
+	"argon.v1.MachineSpec.volume_ids":              catalog.KindVolume,
+	"argon.v1.FloatingIPTarget.machine_id":         catalog.KindMachine,
+	"argon.v1.FirewallPeer.machine_id":             catalog.KindMachine,
 	"argon.v1.Container.image_id":                  "app image",
-	"argon.v1.SecretRef.name":                      "secret",
-	"argon.v1.CreateMachineRequest.image":          "image",
-	"argon.v1.CreateVolumeRequest.image":           "image",
-	"argon.v1.CreateMachineRequest.on":             "server",
-	"argon.v1.CreateVolumeRequest.on":              "server",
-	"argon.v1.CreateVolumeRequest.snapshot_volume": "volume",
+	"argon.v1.SecretRef.name":                      catalog.KindSecret,
+	"argon.v1.CreateMachineRequest.image":          catalog.KindImage,
+	"argon.v1.CreateVolumeRequest.image":           catalog.KindImage,
+	"argon.v1.CreateMachineRequest.on":             catalog.KindServer,
+	"argon.v1.CreateVolumeRequest.on":              catalog.KindServer,
+	"argon.v1.CreateVolumeRequest.snapshot_volume": catalog.KindVolume,
 }
 
 // References returns the resources that a request refers to.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
@@ -68,12 +69,16 @@ func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(cont
 	return res, err
 }
 
-// Parse returns the documents of files in dependency order. The error lists every mistake. Files
-// without any document are an error, so that empty input cannot prune everything.
-func Parse(files []*argonv1.ManifestFile) (list []*Document, err error) {
+// Parse returns the documents of files in dependency order. The error lists every mistake. At least
+// one document is required. For pruning, every file must have one: a failed template or download
+// usually leaves an empty file, and pruning would remove every resource that the file defined.
+func Parse(files []*argonv1.ManifestFile, pruning bool) (list []*Document, err error) {
 	var names []string
 	for _, f := range files {
 		more, failed := Read(f.GetName(), f.GetContent(), bytesize.Parse)
+		if pruning && failed == nil && len(more) == 0 {
+			failed = fmt.Errorf("prune: %s has no documents: delete the file if you want its resources removed", f.GetName())
+		}
 		list, err, names = append(list, more...), errors.Join(err, failed), append(names, f.GetName())
 	}
 	if err = errors.Join(err, Sort(list)); err == nil && len(list) == 0 {
@@ -82,11 +87,16 @@ func Parse(files []*argonv1.ManifestFile) (list []*Document, err error) {
 	return list, err
 }
 
+// invalid converts joined errors, which are one per line, to an API error, which is a single line.
+func invalid(err error) error {
+	return ops.Errorf(ops.ReasonInvalid, "%s", strings.ReplaceAll(err.Error(), "\n", "; ")).Suggest(ops.RemediesOf(err)...)
+}
+
 // load parses files and reads the current state.
-func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile) ([]*Document, *State, error) {
-	desired, err := Parse(files)
+func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, pruning bool) ([]*Document, *State, error) {
+	desired, err := Parse(files, pruning)
 	if err != nil {
-		return nil, nil, ops.Invalidf("%w", err)
+		return nil, nil, invalid(err)
 	}
 	now, err := ReadState(ctx, c)
 	return desired, now, err
@@ -94,16 +104,13 @@ func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile) ([]*Do
 
 // PlanApply returns the steps and removals that would make the cluster match the files.
 func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
-	if err := checkPrunable(req.GetFiles(), req.GetPruneSelector()); err != nil {
-		return nil, err
-	}
-	desired, now, err := c.load(ctx, req.GetFiles())
+	desired, now, err := c.load(ctx, req.GetFiles(), len(req.GetPruneSelector()) > 0)
 	if err != nil {
 		return nil, err
 	}
 	steps, err := now.Plan(desired)
 	if err != nil {
-		return nil, ops.Invalidf("%w", err)
+		return nil, invalid(err)
 	}
 	res := &argonv1.PlanApplyResponse{Warnings: now.ignoredFields(desired)}
 	for _, d := range desired {
@@ -125,7 +132,7 @@ func (d *Document) ref() *argonv1.ResourceRef {
 }
 
 // keyOf returns the key of a resource in State.
-func keyOf(r *argonv1.ResourceRef) string { return r.GetKind() + " " + r.GetName() }
+func keyOf(r *argonv1.ResourceRef) ops.Resource { return resource(r.GetKind(), r.GetName()) }
 
 // describe converts a step to its API form.
 func (p *State) describe(s Step) *argonv1.ApplyStep {
@@ -142,13 +149,13 @@ func (p *State) describe(s Step) *argonv1.ApplyStep {
 // deferred reports whether a step must run after the other steps, because it may refer to machines
 // or app instances that they create.
 func (s Step) deferred() bool {
-	return s.Kind == "floating-ip" || s.Kind == "firewall" && namesMachines(s)
+	return s.Kind == catalog.KindFloatingIP || s.Kind == kindFirewall && namesMachines(s)
 }
 
 // imageOf returns the image that a step needs, or nil.
 func (p *State) imageOf(s Step) *argonv1.StepImage {
 	var source, format string
-	kind := "image"
+	kind := catalog.KindImage
 	switch as := s.desired.(type) {
 	case *argonv1.CreateAppRequest:
 		if of := as.GetSpec().GetTemplate().GetContainer(); !of.GetBus() {
@@ -166,7 +173,7 @@ func (p *State) imageOf(s Step) *argonv1.StepImage {
 	if source == "" {
 		return nil
 	}
-	return &argonv1.StepImage{Source: source, Format: format, Name: p.names[kind+" "+fetch.Redact(source)]}
+	return &argonv1.StepImage{Source: source, Format: format, Name: p.names[resource(kind, fetch.Redact(source))]}
 }
 
 // setImage makes a step use the named image.
@@ -184,7 +191,7 @@ func (s Step) setImage(name string) {
 
 // Apply runs the approved steps, or all necessary steps if the request lists none.
 func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream ops.Sender[argonv1.ApplyResponse]) error {
-	desired, now, err := c.load(ctx, req.GetFiles())
+	desired, now, err := c.load(ctx, req.GetFiles(), false)
 	if err != nil {
 		return err
 	}
@@ -213,7 +220,7 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream op
 // approvedSteps plans the documents of the approved steps again, and gives the new steps the
 // revisions and images of the approved ones. Without approved steps it plans all documents.
 func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep) ([]Step, error) {
-	byKey := map[string]*argonv1.ApplyStep{}
+	byKey := map[ops.Resource]*argonv1.ApplyStep{}
 	for _, a := range approved {
 		r := a.GetResource()
 		byKey[keyOf(r)] = a
@@ -224,16 +231,16 @@ func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep
 			return nil, ops.NotFound(r.GetKind(), r.GetName())
 		}
 	}
-	selected := slices.DeleteFunc(slices.Clone(desired), func(d *Document) bool { return len(approved) > 0 && byKey[d.String()] == nil })
+	selected := slices.DeleteFunc(slices.Clone(desired), func(d *Document) bool { return len(approved) > 0 && byKey[d.Resource] == nil })
 	if len(selected) < len(byKey) {
 		return nil, ops.Invalidf("an approved plan step refers to a resource that is not in the files being applied")
 	}
 	steps, err := p.plan(selected, desired)
 	if err != nil {
-		return nil, ops.Invalidf("%w", err)
+		return nil, invalid(err)
 	}
 	for i, s := range steps {
-		a := byKey[s.Document.String()]
+		a := byKey[s.Resource]
 		steps[i].revision = cmp.Or(a.GetRevision(), s.revision)
 		needed := p.imageOf(s)
 		if needed == nil {

@@ -3,13 +3,15 @@ package apply
 import (
 	"cmp"
 	"context"
-	"errors"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -17,50 +19,57 @@ import (
 
 // This file reads the cluster's current resources for comparison with documents.
 
-// State is a snapshot of the cluster's resources, keyed by "KIND NAME".
+// resource returns the key of a resource in State.
+func resource(kind, name string) ops.Resource { return ops.Resource{Kind: kind, Name: name} }
+
+// State is a snapshot of the cluster's resources.
 type State struct {
 	// resources holds the create request that would recreate each resource in its current state.
-	resources map[string]proto.Message
-	// revisions holds the revision of each resource's record.
-	revisions map[string]int64
-	// names maps "KIND ID" and "KIND ALIAS" to the resource's name, for every resource that a
+	resources map[ops.Resource]proto.Message
+	// meta holds the metadata of each resource's record.
+	meta map[ops.Resource]*argonv1.Meta
+	// names maps a kind and an ID or alias to the resource's name, for every resource that a
 	// document may refer to.
-	names map[string]string
+	names map[ops.Resource]string
 	// auxiliary holds the names of volumes that are not disks, such as CDs and UEFI variables.
 	auxiliary map[string]bool
 	// volumes holds the volumes' records by name.
 	volumes map[string]*argonv1.Volume
-	// running holds the keys of the workloads that cannot be removed without force.
-	running map[string]bool
+	// running holds the workloads that cannot be removed without force.
+	running map[ops.Resource]bool
 }
 
 func newState() *State {
-	return &State{map[string]proto.Message{}, map[string]int64{}, map[string]string{}, map[string]bool{}, map[string]*argonv1.Volume{}, map[string]bool{}}
+	return &State{
+		resources: map[ops.Resource]proto.Message{},
+		meta:      map[ops.Resource]*argonv1.Meta{},
+		names:     map[ops.Resource]string{},
+		auxiliary: map[string]bool{},
+		volumes:   map[string]*argonv1.Volume{},
+		running:   map[ops.Resource]bool{},
+	}
 }
 
 func (p *State) add(kind string, meta *argonv1.Meta, as proto.Message) {
-	of := kind + " " + meta.GetName()
-	p.resources[of], p.revisions[of] = as, meta.GetRevision()
+	key := resource(kind, meta.GetName())
+	p.resources[key], p.meta[key] = as, meta
 	p.refer(kind, meta, meta.GetName())
 }
 
 // refer registers a resource's ID and the given aliases.
 func (p *State) refer(kind string, meta *argonv1.Meta, words ...string) {
 	for _, word := range append(words, meta.GetId()) {
-		p.names[kind+" "+word] = meta.GetName()
+		p.names[resource(kind, word)] = meta.GetName()
 	}
 }
 
 // ReadState reads all resources from the cluster.
 func ReadState(ctx context.Context, c Service) (*State, error) {
 	p := newState()
-	for _, k := range kinds {
+	for _, k := range slices.Concat(kinds, referencedKinds) {
 		if err := k.read(p, ctx, c); err != nil {
 			return nil, err
 		}
-	}
-	if err := errors.Join(p.readImages(ctx, c), p.readSecretsAndServers(ctx, c)); err != nil {
-		return nil, err
 	}
 	for _, have := range p.resources {
 		Rename(have, p.nameOf)
@@ -70,13 +79,13 @@ func ReadState(ctx context.Context, c Service) (*State, error) {
 
 // nameOf resolves a reference to the resource's name. An unknown reference is returned unchanged.
 func (p *State) nameOf(r Reference) string {
-	return cmp.Or(p.names[r.Kind+" "+fetch.Redact(r.Name)], r.Name) // an image's stored source has no credentials
+	return cmp.Or(p.names[resource(r.Kind, fetch.Redact(r.Name))], r.Name) // an image's stored source has no credentials
 }
 
 func (p *State) readImages(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{})
 	for _, i := range list.GetImages() {
-		kind := "image"
+		kind := catalog.KindImage
 		if i.GetSourceFormat() == string(image.App) {
 			kind = "app image"
 		}
@@ -93,9 +102,9 @@ func (p *State) readNetworks(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{})
 	for _, v := range list.GetNetworks() {
 		n := v.GetNetwork()
-		p.add("network", n.GetMeta(), &argonv1.CreateNetworkRequest{Name: n.GetMeta().GetName(), Spec: n.GetSpec()})
+		p.add(catalog.KindNetwork, n.GetMeta(), &argonv1.CreateNetworkRequest{Name: n.GetMeta().GetName(), Spec: n.GetSpec()})
 	}
-	p.names["network user"] = "user"
+	p.names[resource(catalog.KindNetwork, "user")] = "user"
 	return err
 }
 
@@ -103,7 +112,7 @@ func (p *State) readVolumes(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Volumes.ListVolumes, &argonv1.ListVolumesRequest{})
 	for _, view := range list.GetVolumes() {
 		v := view.GetVolume()
-		p.add("volume", v.GetMeta(), &argonv1.CreateVolumeRequest{
+		p.add(catalog.KindVolume, v.GetMeta(), &argonv1.CreateVolumeRequest{
 			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetDesiredReplicas(),
 			Store: cmp.Or(v.GetStore(), driver.Default), Storage: v.GetStorage(),
 			DeletionProtection: v.GetMeta().GetDeletionProtection(),
@@ -119,12 +128,12 @@ func (p *State) readMachines(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Machines.ListMachines, &argonv1.ListMachinesRequest{})
 	for _, v := range list.GetMachines() {
 		m := v.GetMachine()
-		p.running["machine "+m.GetMeta().GetName()] = record.ToRun(m) || !record.AtRest(m)
+		p.running[resource(catalog.KindMachine, m.GetMeta().GetName())] = record.ToRun(m) || !record.AtRest(m)
 		var volumes []*argonv1.AppVolume
 		for i, at := range m.GetSpec().GetContainer().GetMounts() { // mounted volumes follow the boot disk
 			volumes = append(volumes, &argonv1.AppVolume{Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly()})
 		}
-		p.add("machine", m.GetMeta(), &argonv1.CreateMachineRequest{
+		p.add(catalog.KindMachine, m.GetMeta(), &argonv1.CreateMachineRequest{
 			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(), Stopped: m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING,
 			DeletionProtection: m.GetMeta().GetDeletionProtection(),
 		})
@@ -137,10 +146,10 @@ func (p *State) readApps(ctx context.Context, c Service) error {
 	for _, v := range list.GetApps() {
 		g := v.GetApp()
 		finished := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""
-		p.running["app "+g.GetMeta().GetName()] = g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !finished
-		p.add("app", g.GetMeta(), &argonv1.CreateAppRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})
+		p.running[resource(catalog.KindApp, g.GetMeta().GetName())] = g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !finished
+		p.add(catalog.KindApp, g.GetMeta(), &argonv1.CreateAppRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})
 		for _, m := range v.GetInstances() { // firewall rules and floating IPs refer to instances as machines
-			p.refer("machine", m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())
+			p.refer(catalog.KindMachine, m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())
 		}
 	}
 	return err
@@ -150,7 +159,7 @@ func (p *State) readFirewallRules(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Firewall.ListFirewallRules, &argonv1.ListFirewallRulesRequest{})
 	for _, v := range list.GetRules() {
 		r := v.GetRule()
-		p.add("firewall", r.GetMeta(), &argonv1.CreateFirewallRuleRequest{Name: r.GetMeta().GetName(), Spec: r.GetSpec()})
+		p.add(kindFirewall, r.GetMeta(), &argonv1.CreateFirewallRuleRequest{Name: r.GetMeta().GetName(), Spec: r.GetSpec()})
 	}
 	return err
 }
@@ -159,22 +168,29 @@ func (p *State) readFloatingIPs(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.FloatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
 	for _, v := range list.GetFloatingIps() {
 		a := v.GetFloatingIp()
-		p.add("floating-ip", a.GetMeta(), &argonv1.CreateFloatingIPRequest{Name: a.GetMeta().GetName(), Spec: a.GetSpec()})
+		p.add(catalog.KindFloatingIP, a.GetMeta(), &argonv1.CreateFloatingIPRequest{Name: a.GetMeta().GetName(), Spec: a.GetSpec()})
 	}
 	return err
 }
 
-// readSecretsAndServers reads the names that documents can refer to but not define.
-func (p *State) readSecretsAndServers(ctx context.Context, c Service) error {
+func (p *State) readSecrets(ctx context.Context, c Service) error {
 	st, err := c.Parts.CurrentState(ctx)
 	if err != nil {
 		return err
 	}
 	for s := range st.Secrets.Values() {
-		p.refer("secret", s.GetMeta(), s.GetMeta().GetName())
+		p.refer(catalog.KindSecret, s.GetMeta(), s.GetMeta().GetName())
+	}
+	return nil
+}
+
+func (p *State) readServers(ctx context.Context, c Service) error {
+	st, err := c.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
 	}
 	for s := range st.Servers.Values() {
-		p.refer("server", s.GetMeta(), s.GetMeta().GetName())
+		p.refer(catalog.KindServer, s.GetMeta(), s.GetMeta().GetName())
 	}
 	return nil
 }

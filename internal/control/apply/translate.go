@@ -104,9 +104,7 @@ func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (a
 	case protoreflect.EnumKind:
 		return enumValue(text, f.Enum(), path)
 	case protoreflect.BoolKind:
-		if _, ok := v.(bool); !ok {
-			return nil, fmt.Errorf("%s: must be true or false", path)
-		}
+		return boolValue(v, path)
 	case protoreflect.StringKind, protoreflect.BytesKind:
 		if !isText {
 			return nil, fmt.Errorf("%s: %v is not a string: put it in quotes", path, v)
@@ -122,6 +120,9 @@ func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (a
 
 func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
 	text := fmt.Sprint(v)
+	if x, ok := v.(float64); ok { // such as 1e9
+		text = strconv.FormatFloat(x, 'f', -1, 64)
+	}
 	bits := 64
 	if f.Kind() == protoreflect.Uint32Kind {
 		bits = 32
@@ -137,6 +138,17 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return json.Number(strconv.FormatUint(n, 10)), nil
+}
+
+// boolValue also accepts the spellings of YAML 1.1, which the decoder returns as strings.
+func boolValue(v any, path string) (any, error) {
+	switch strings.ToLower(fmt.Sprint(v)) {
+	case "true", "yes", "y", "on":
+		return true, nil
+	case "false", "no", "n", "off":
+		return false, nil
+	}
+	return nil, fmt.Errorf("%s: must be true or false", path)
 }
 
 // enumValue looks up an enum value by its full name or short form: allow is FIREWALL_ACTION_ALLOW.

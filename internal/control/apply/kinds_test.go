@@ -1,0 +1,20 @@
+package apply
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+func TestEveryCatalogKindIsDescribed(t *testing.T) {
+	// A checkpoint is captured data, not configuration, and no document refers to one.
+	described := []string{catalog.KindCheckpoint}
+	for _, k := range slices.Concat(kinds, referencedKinds) {
+		described = append(described, k.record)
+	}
+	slices.Sort(described)
+	if want := slices.Sorted(slices.Values(catalog.NamedKinds())); !slices.Equal(described, want) {
+		t.Errorf("kinds.go describes %v, but the catalog has %v: add the kind to kinds or referencedKinds", described, want)
+	}
+}

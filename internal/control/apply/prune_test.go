@@ -1,0 +1,34 @@
+package apply
+
+import (
+	"slices"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// A resource that is kept also keeps its dependencies. A cycle alone keeps nothing.
+func TestPruneFollowsDependencies(t *testing.T) {
+	shop := map[string]string{"stack": "shop"}
+	p := newState()
+	for name, group := range map[string]string{"a": "b", "b": "a", "c": "d", "d": "", "e": "f", "f": ""} {
+		meta := &argonv1.Meta{Id: name, Name: name, Labels: shop}
+		if name == "e" {
+			meta.InheritedLabels = []string{"stack"}
+		}
+		p.add("app", meta, &argonv1.CreateAppRequest{Name: name, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{MessagingGroup: group}}}})
+	}
+	removals, warnings, err := p.planPrune([]*Document{read(t, "{kind: app, name: web, spec: {template: {container: {messagingGroup: c}}}}")}, shop)
+	if err != nil || len(removals) != 2 || removals[0].GetResource().GetName() != "a" || removals[1].GetResource().GetName() != "b" {
+		t.Errorf("got removals %v and error %v, want apps a and b", removals, err)
+	}
+	want := []string{
+		"app c is not pruned, because app web depends on it",
+		"app d is not pruned, because app c depends on it",
+		"app e is not pruned, because it inherited the label stack when it was cloned",
+		"app f is not pruned, because app e depends on it",
+	}
+	if !slices.Equal(warnings, want) {
+		t.Errorf("got warnings %q, want %q", warnings, want)
+	}
+}

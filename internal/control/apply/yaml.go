@@ -1,0 +1,136 @@
+package apply
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	yamlv3 "gopkg.in/yaml.v3"
+)
+
+const (
+	// maxExpansion limits the size of a document with its aliases expanded, as a multiple of its text.
+	maxExpansion = 20
+	// maxDepth limits the nesting of a document with its aliases expanded.
+	maxDepth = 100
+)
+
+// decodeYAML parses one YAML document into maps with string keys, slices and scalars.
+func decodeYAML(text []byte) (any, error) {
+	var root yamlv3.Node
+	documents := yamlv3.NewDecoder(bytes.NewReader(text))
+	if err := documents.Decode(&root); err != nil {
+		return nil, err
+	}
+	// If a second document were ignored, the resource in it would be pruned.
+	if err := documents.Decode(&yamlv3.Node{}); !errors.Is(err, io.EOF) {
+		return nil, errors.New(`unexpected text after the end of the document: separate documents with a "---" line`)
+	}
+	if err := checkExpansion(&root, text); err != nil {
+		return nil, err
+	}
+	return valueOf(&root, 0)
+}
+
+// valueOf converts a node. Node.Decode is unsuitable for collections, because its search for
+// duplicate keys takes quadratic time.
+func valueOf(n *yamlv3.Node, depth int) (value any, err error) {
+	switch {
+	case depth > maxDepth:
+		return nil, fmt.Errorf("line %d: values are nested more than %d levels deep", n.Line, maxDepth)
+	case n.Kind == yamlv3.DocumentNode:
+		return valueOf(n.Content[0], depth)
+	case n.Kind == yamlv3.AliasNode:
+		return valueOf(n.Alias, depth)
+	case n.Kind == yamlv3.MappingNode:
+		return mapOf(n, depth)
+	case n.Kind == yamlv3.SequenceNode:
+		list := make([]any, len(n.Content))
+		for i := 0; i < len(list) && err == nil; i++ {
+			list[i], err = valueOf(n.Content[i], depth+1)
+		}
+		return list, err
+	case n.ShortTag() == "!!timestamp": // no field takes a timestamp
+		return n.Value, nil
+	}
+	err = n.Decode(&value)
+	return value, err
+}
+
+// mapOf converts a mapping. A key is always text, so that the field "on" is not read as a boolean.
+func mapOf(n *yamlv3.Node, depth int) (fields map[string]any, err error) {
+	fields = map[string]any{}
+	for pair := range slices.Chunk(n.Content, 2) {
+		key := cmp.Or(pair[0].Alias, pair[0])
+		if key.Kind != yamlv3.ScalarNode {
+			return nil, fmt.Errorf("line %d: a key must be a string", key.Line)
+		}
+		if _, twice := fields[key.Value]; twice {
+			return nil, fmt.Errorf("line %d: key %q is already set", key.Line, key.Value)
+		}
+		if fields[key.Value], err = valueOf(pair[1], depth+1); err != nil {
+			return nil, err
+		}
+	}
+	if !expandMergeKey(fields) {
+		return nil, fmt.Errorf("line %d: the merge key << requires a map or a list of maps", n.Line)
+	}
+	return fields, nil
+}
+
+// expandMergeKey replaces the key "<<" with those entries of its maps that fields lacks
+// (https://yaml.org/type/merge.html). It reports whether the key is absent or valid.
+func expandMergeKey(fields map[string]any) bool {
+	value, ok := fields["<<"]
+	if !ok {
+		return true
+	}
+	delete(fields, "<<")
+	sources, ok := value.([]any)
+	if !ok {
+		sources = []any{value}
+	}
+	for _, source := range sources {
+		defaults, ok := source.(map[string]any)
+		if !ok {
+			return false
+		}
+		for key, v := range defaults {
+			if _, set := fields[key]; !set {
+				fields[key] = v
+			}
+		}
+	}
+	return true
+}
+
+// checkExpansion rejects a document that its YAML aliases make too large or infinite.
+func checkExpansion(root *yamlv3.Node, text []byte) error {
+	// Leading newlines only align the line numbers with the file.
+	limit := maxExpansion * len(bytes.TrimLeft(text, "\n"))
+	anchors := map[*yamlv3.Node]int{}
+	var size func(*yamlv3.Node) int
+	size = func(n *yamlv3.Node) int {
+		if n.Kind == yamlv3.AliasNode {
+			if known, ok := anchors[n.Alias]; ok {
+				return known
+			}
+			return limit + 1 // The alias is inside its own anchor.
+		}
+		total := 1 + len(n.Value)
+		for _, child := range n.Content {
+			total = min(total+size(child), limit+1)
+		}
+		if n.Anchor != "" {
+			anchors[n] = total
+		}
+		return total
+	}
+	if size(root) > limit {
+		return fmt.Errorf("YAML aliases expand the document to more than %d times its size", maxExpansion)
+	}
+	return nil
+}
