@@ -111,7 +111,7 @@ func (d *demo) verifyApps(ctx context.Context) (string, error) {
 	}
 	promised = d.apps.highest(d.firstRun)
 	if now.Boot != d.firstRun && now.Found < promised {
-		return "", fmt.Errorf("LOST: app %s reported %d before the kill, but found only %d in its volume", demoDB, promised, now.Found)
+		return "", fmt.Errorf("LOST: app %s had counted to %d before its server was killed, but the counter in its volume is only %d", demoDB, promised, now.Found)
 	}
 	return fmt.Sprintf("app %s runs on %s; app %s lost nothing and continues at %d", demoWeb, where, demoDB, now.Count), nil
 }

@@ -81,7 +81,7 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 		}
 		for _, r := range routes {
 			if slices.ContainsFunc(r.MultiPath, func(n *netlink.NexthopInfo) bool { return n.LinkIndex == l.Attrs().Index }) {
-				return c, fmt.Errorf("cannot move multipath route to %s from the NIC onto a bridge", r.Dst)
+				return c, fmt.Errorf("cannot move the NIC's routes onto a bridge: the route for %s is a multipath route", r.Dst)
 			}
 			if r.LinkIndex == l.Attrs().Index && r.Table != unix.RT_TABLE_LOCAL && r.Protocol != unix.RTPROT_KERNEL {
 				c.Routes = append(c.Routes, r)
