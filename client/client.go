@@ -45,6 +45,8 @@ type Options struct {
 	Address string
 	// Credentials is required with Address.
 	Credentials *Credentials
+	// Interceptors are applied to every call.
+	Interceptors []connect.Interceptor
 }
 
 // Client holds the typed clients for a server's API. It connects on first use, and reconnects after
@@ -94,7 +96,7 @@ func Dial(o Options) (*Client, error) {
 	case o.Socket != "" && o.Address != "":
 		return nil, errors.New("client: specify either a socket or an address, not both")
 	case o.Socket != "":
-		return newClient(socketTransport(o.Socket), "http://argon"), nil
+		return newClient(socketTransport(o.Socket), "http://argon", o.Interceptors), nil
 	case o.Address == "":
 		return nil, errors.New("client: no socket or address specified")
 	case o.Credentials == nil:
@@ -108,28 +110,29 @@ func Dial(o Options) (*Client, error) {
 	if len(r.addresses) == 0 {
 		return nil, fmt.Errorf("client: no server address in %q", o.Address)
 	}
-	c := newClient(r.transport(), "https://"+serverName)
+	c := newClient(r.transport(), "https://"+serverName, o.Interceptors)
 	c.remote = r
 	return c, nil
 }
 
-func newClient(transport *http.Transport, url string) *Client {
+func newClient(transport *http.Transport, url string, interceptors []connect.Interceptor) *Client {
+	with := connect.WithInterceptors(interceptors...)
 	h := &http.Client{Transport: WithCancellation(transport)}
 	return &Client{
-		Cluster:     argonv1connect.NewClusterServiceClient(h, url),
-		Servers:     argonv1connect.NewServerServiceClient(h, url),
-		Images:      argonv1connect.NewImageServiceClient(h, url),
-		Volumes:     argonv1connect.NewVolumeServiceClient(h, url),
-		Snapshots:   argonv1connect.NewSnapshotServiceClient(h, url),
-		Checkpoints: argonv1connect.NewCheckpointServiceClient(h, url),
-		Machines:    argonv1connect.NewMachineServiceClient(h, url),
-		Networks:    argonv1connect.NewNetworkServiceClient(h, url),
-		FloatingIPs: argonv1connect.NewFloatingIPServiceClient(h, url),
-		Firewall:    argonv1connect.NewFirewallServiceClient(h, url),
-		Apps:        argonv1connect.NewAppServiceClient(h, url),
-		Resources:   argonv1connect.NewResourceServiceClient(h, url),
-		Secrets:     argonv1connect.NewSecretServiceClient(h, url),
-		Events:      argonv1connect.NewEventServiceClient(h, url),
+		Cluster:     argonv1connect.NewClusterServiceClient(h, url, with),
+		Servers:     argonv1connect.NewServerServiceClient(h, url, with),
+		Images:      argonv1connect.NewImageServiceClient(h, url, with),
+		Volumes:     argonv1connect.NewVolumeServiceClient(h, url, with),
+		Snapshots:   argonv1connect.NewSnapshotServiceClient(h, url, with),
+		Checkpoints: argonv1connect.NewCheckpointServiceClient(h, url, with),
+		Machines:    argonv1connect.NewMachineServiceClient(h, url, with),
+		Networks:    argonv1connect.NewNetworkServiceClient(h, url, with),
+		FloatingIPs: argonv1connect.NewFloatingIPServiceClient(h, url, with),
+		Firewall:    argonv1connect.NewFirewallServiceClient(h, url, with),
+		Apps:        argonv1connect.NewAppServiceClient(h, url, with),
+		Resources:   argonv1connect.NewResourceServiceClient(h, url, with),
+		Secrets:     argonv1connect.NewSecretServiceClient(h, url, with),
+		Events:      argonv1connect.NewEventServiceClient(h, url, with),
 		transport:   transport,
 	}
 }

@@ -48,7 +48,7 @@ func (w *testCluster) waitRotationBlockedBy(asked *testServer, what string) {
 	w.until("CA rotation", func() error {
 		st := asked.view.State()
 		waits := record.CARotationBlockers(st.Cluster, slices.Collect(st.Servers.Values()), slices.Collect(st.Clients.Values()), time.Now())
-		if len(waits) != 1 || !strings.HasPrefix(waits[0], what) {
+		if len(waits) != 1 || !strings.HasPrefix(waits[0].GetText(), what) {
 			return fmt.Errorf("blocked by %q", waits)
 		}
 		return nil

@@ -1106,8 +1106,10 @@ type StatusResponse struct {
 	Survivability *Survivability `protobuf:"bytes,30,opt,name=survivability,proto3" json:"survivability,omitempty"`
 	// The servers and clients that a CA rotation is waiting for, one line each.
 	CaRotationBlockers []string `protobuf:"bytes,51,rep,name=ca_rotation_blockers,json=caRotationBlockers,proto3" json:"ca_rotation_blockers,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,52,rep,name=hints,proto3" json:"hints,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -1262,6 +1264,13 @@ func (x *StatusResponse) GetSurvivability() *Survivability {
 func (x *StatusResponse) GetCaRotationBlockers() []string {
 	if x != nil {
 		return x.CaRotationBlockers
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
 	}
 	return nil
 }
@@ -2345,7 +2354,9 @@ type BalanceMove struct {
 	ImageName  string `protobuf:"bytes,9,opt,name=image_name,json=imageName,proto3" json:"image_name,omitempty"`
 	// The violated placement rule that the move fixes: "zones", "anti-affinity" or "affinity". Such a
 	// move is made regardless of its gain. Empty if the move only improves the balance.
-	ViolatedRule  string `protobuf:"bytes,10,opt,name=violated_rule,json=violatedRule,proto3" json:"violated_rule,omitempty"`
+	ViolatedRule string `protobuf:"bytes,10,opt,name=violated_rule,json=violatedRule,proto3" json:"violated_rule,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,11,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2448,6 +2459,13 @@ func (x *BalanceMove) GetViolatedRule() string {
 		return x.ViolatedRule
 	}
 	return ""
+}
+
+func (x *BalanceMove) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
+	}
+	return nil
 }
 
 type RunBalanceRequest struct {
@@ -2583,7 +2601,9 @@ type CheckUpgradeResponse struct {
 	// The reasons to wait. Empty if ready is true.
 	Reasons []string `protobuf:"bytes,2,rep,name=reasons,proto3" json:"reasons,omitempty"`
 	// All servers in the recommended order, with the leader last.
-	Order         []*CheckUpgradeResponse_Step `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
+	Order []*CheckUpgradeResponse_Step `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,4,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2635,6 +2655,13 @@ func (x *CheckUpgradeResponse) GetReasons() []string {
 func (x *CheckUpgradeResponse) GetOrder() []*CheckUpgradeResponse_Step {
 	if x != nil {
 		return x.Order
+	}
+	return nil
+}
+
+func (x *CheckUpgradeResponse) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
 	}
 	return nil
 }
@@ -3155,7 +3182,7 @@ var File_argon_v1_cluster_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\x01\n" +
+	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/error.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\x01\n" +
 	"\fCatalogUsage\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x04R\tusedBytes\x12\x1f\n" +
@@ -3219,7 +3246,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x14BackupClusterRequest\"+\n" +
 	"\x15BackupClusterResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
-	"\rStatusRequest\"\x8b\x06\n" +
+	"\rStatusRequest\"\xb1\x06\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.ClusterStateR\x05state\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
@@ -3239,7 +3266,8 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\acatalog\x18\r \x01(\v2\x16.argon.v1.CatalogUsageR\acatalog\x12>\n" +
 	"\x0espare_capacity\x18\x0e \x01(\v2\x17.argon.v1.SpareCapacityR\rspareCapacity\x12=\n" +
 	"\rsurvivability\x18\x1e \x01(\v2\x17.argon.v1.SurvivabilityR\rsurvivability\x120\n" +
-	"\x14ca_rotation_blockers\x183 \x03(\tR\x12caRotationBlockers\"\xc1\x01\n" +
+	"\x14ca_rotation_blockers\x183 \x03(\tR\x12caRotationBlockers\x12$\n" +
+	"\x05hints\x184 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xc1\x01\n" +
 	"\rSurvivability\x12\x18\n" +
 	"\aservers\x18\x01 \x01(\rR\aservers\x122\n" +
 	"\x05limit\x18\x02 \x01(\x0e2\x1c.argon.v1.SurvivabilityLimitR\x05limit\x12\x16\n" +
@@ -3312,7 +3340,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\tcpus_used\x18\x05 \x01(\x01R\bcpusUsed\x12\x1f\n" +
 	"\vmemory_used\x18\x06 \x01(\x01R\n" +
 	"memoryUsed\x12\x18\n" +
-	"\anetwork\x18\a \x01(\x01R\anetwork\"\xd1\x02\n" +
+	"\anetwork\x18\a \x01(\x01R\anetwork\"\xf7\x02\n" +
 	"\vBalanceMove\x12!\n" +
 	"\fmachine_name\x18\x01 \x01(\tR\vmachineName\x12\x1f\n" +
 	"\vvolume_name\x18\x02 \x01(\tR\n" +
@@ -3328,16 +3356,18 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\n" +
 	"image_name\x18\t \x01(\tR\timageName\x12#\n" +
 	"\rviolated_rule\x18\n" +
-	" \x01(\tR\fviolatedRule\"\x13\n" +
+	" \x01(\tR\fviolatedRule\x12$\n" +
+	"\x05hints\x18\v \x03(\v2\x0e.argon.v1.HintR\x05hints\"\x13\n" +
 	"\x11RunBalanceRequest\"h\n" +
 	"\x12RunBalanceResponse\x12+\n" +
 	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12%\n" +
 	"\x0eblocked_reason\x18\x02 \x01(\tR\rblockedReason\"\x15\n" +
-	"\x13CheckUpgradeRequest\"\xd3\x01\n" +
+	"\x13CheckUpgradeRequest\"\xf9\x01\n" +
 	"\x14CheckUpgradeResponse\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready\x12\x18\n" +
 	"\areasons\x18\x02 \x03(\tR\areasons\x129\n" +
-	"\x05order\x18\x03 \x03(\v2#.argon.v1.CheckUpgradeResponse.StepR\x05order\x1aP\n" +
+	"\x05order\x18\x03 \x03(\v2#.argon.v1.CheckUpgradeResponse.StepR\x05order\x12$\n" +
+	"\x05hints\x18\x04 \x03(\v2\x0e.argon.v1.HintR\x05hints\x1aP\n" +
 	"\x04Step\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
@@ -3499,11 +3529,12 @@ var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(*Server)(nil),                         // 51: argon.v1.Server
 	(Role)(0),                              // 52: argon.v1.Role
 	(*ServerView)(nil),                     // 53: argon.v1.ServerView
-	(*durationpb.Duration)(nil),            // 54: google.protobuf.Duration
-	(*Token)(nil),                          // 55: argon.v1.Token
-	(*ClientCertificate)(nil),              // 56: argon.v1.ClientCertificate
-	(Balance)(0),                           // 57: argon.v1.Balance
-	(*timestamppb.Timestamp)(nil),          // 58: google.protobuf.Timestamp
+	(*Hint)(nil),                           // 54: argon.v1.Hint
+	(*durationpb.Duration)(nil),            // 55: google.protobuf.Duration
+	(*Token)(nil),                          // 56: argon.v1.Token
+	(*ClientCertificate)(nil),              // 57: argon.v1.ClientCertificate
+	(Balance)(0),                           // 58: argon.v1.Balance
+	(*timestamppb.Timestamp)(nil),          // 59: google.protobuf.Timestamp
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	48, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
@@ -3527,68 +3558,71 @@ var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	2,  // 18: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
 	20, // 19: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
 	19, // 20: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
-	1,  // 21: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	54, // 22: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	52, // 23: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	55, // 24: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	55, // 25: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	54, // 26: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	56, // 27: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	56, // 28: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	57, // 29: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
-	35, // 30: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
-	36, // 31: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	58, // 32: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	54, // 33: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
-	36, // 34: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	45, // 35: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
-	46, // 36: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
-	46, // 37: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
-	47, // 38: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
-	47, // 39: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
-	5,  // 40: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	7,  // 41: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	9,  // 42: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	11, // 43: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	13, // 44: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	17, // 45: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	21, // 46: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	23, // 47: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	25, // 48: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	27, // 49: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	29, // 50: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	31, // 51: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 52: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	33, // 53: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	37, // 54: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	15, // 55: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	39, // 56: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
-	41, // 57: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
-	43, // 58: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
-	6,  // 59: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	8,  // 60: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	10, // 61: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	12, // 62: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	14, // 63: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	18, // 64: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	22, // 65: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	24, // 66: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	26, // 67: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	28, // 68: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	30, // 69: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	32, // 70: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 71: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	34, // 72: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	38, // 73: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	16, // 74: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	40, // 75: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
-	42, // 76: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
-	44, // 77: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
-	59, // [59:78] is the sub-list for method output_type
-	40, // [40:59] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	54, // 21: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
+	1,  // 22: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
+	55, // 23: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	52, // 24: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	56, // 25: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	56, // 26: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	55, // 27: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	57, // 28: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	57, // 29: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	58, // 30: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	35, // 31: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
+	36, // 32: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	59, // 33: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	55, // 34: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	54, // 35: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
+	36, // 36: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	45, // 37: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	54, // 38: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
+	46, // 39: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	46, // 40: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	47, // 41: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	47, // 42: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	5,  // 43: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	7,  // 44: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	9,  // 45: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	11, // 46: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	13, // 47: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
+	17, // 48: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	21, // 49: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	23, // 50: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	25, // 51: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	27, // 52: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	29, // 53: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	31, // 54: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 55: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	33, // 56: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	37, // 57: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	15, // 58: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	39, // 59: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	41, // 60: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	43, // 61: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	6,  // 62: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	8,  // 63: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	10, // 64: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	12, // 65: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	14, // 66: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	18, // 67: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	22, // 68: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	24, // 69: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	26, // 70: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	28, // 71: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	30, // 72: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	32, // 73: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 74: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	34, // 75: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	38, // 76: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	16, // 77: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	40, // 78: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	42, // 79: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	44, // 80: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	62, // [62:81] is the sub-list for method output_type
+	43, // [43:62] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -3597,6 +3631,7 @@ func file_argon_v1_cluster_service_proto_init() {
 		return
 	}
 	file_argon_v1_cluster_proto_init()
+	file_argon_v1_error_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_server_service_proto_init()

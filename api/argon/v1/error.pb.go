@@ -35,7 +35,8 @@ const (
 	RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS RemedyAction = 2
 	// List the revisions of the app.
 	RemedyAction_REMEDY_ACTION_LIST_REVISIONS RemedyAction = 3
-	// Inspect the object. For the kind "cluster", get the cluster's status.
+	// Inspect the object. For the kind "cluster", get the cluster's status, or with the argument
+	// "settings" its settings and the progress of a CA rotation.
 	RemedyAction_REMEDY_ACTION_SHOW RemedyAction = 4
 	// Read the documentation of the kind.
 	RemedyAction_REMEDY_ACTION_READ_HELP RemedyAction = 5
@@ -44,8 +45,8 @@ const (
 	// Create an app or a machine from an app image.
 	RemedyAction_REMEDY_ACTION_RUN_APP_IMAGE RemedyAction = 7
 	// Change the object's settings. The argument, if any, names the setting:
-	// "replicas" of a volume, "roles" or "labels" of a server, or "cpu" or "max-unpacked-image" of
-	// the cluster.
+	// "replicas", "fewer-replicas" or "storage" of a volume, "roles" or "labels" of a server, "ports"
+	// of a floating IP, or "cpu", "balance", "balance-auto" or "max-unpacked-image" of the cluster.
 	RemedyAction_REMEDY_ACTION_UPDATE RemedyAction = 8
 	// Remove the object. For a snapshot, the argument is the volume.
 	RemedyAction_REMEDY_ACTION_REMOVE RemedyAction = 9
@@ -81,7 +82,8 @@ const (
 	RemedyAction_REMEDY_ACTION_LEAVE_MESSAGING_GROUP RemedyAction = 24
 	// Export a snapshot of the volume.
 	RemedyAction_REMEDY_ACTION_EXPORT_SNAPSHOT RemedyAction = 25
-	// Make the cloned volume independent of its base snapshot.
+	// Make the cloned volume independent of its base snapshot. The argument "clones" applies the
+	// action to the clones that the text names.
 	RemedyAction_REMEDY_ACTION_FLATTEN RemedyAction = 26
 	// Scrub the volume, which repairs damaged data from an intact replica.
 	RemedyAction_REMEDY_ACTION_SCRUB RemedyAction = 27
@@ -97,7 +99,7 @@ const (
 	RemedyAction_REMEDY_ACTION_JOIN RemedyAction = 32
 	// Recover the cluster after the permanent loss of its quorum.
 	RemedyAction_REMEDY_ACTION_RECOVER RemedyAction = 33
-	// Restore a lost cluster from a catalog backup.
+	// Restore a lost cluster, or for the kind "record" a damaged record, from a catalog backup.
 	RemedyAction_REMEDY_ACTION_RESTORE RemedyAction = 34
 	// Allow servers to mount the volume's file system.
 	RemedyAction_REMEDY_ACTION_TRUST RemedyAction = 35
@@ -105,8 +107,34 @@ const (
 	RemedyAction_REMEDY_ACTION_ALLOW_IMPORT RemedyAction = 36
 	// Import the file as a machine with all of its disks.
 	RemedyAction_REMEDY_ACTION_IMPORT_MACHINE RemedyAction = 37
-	// Declare a stale replica of the volume in sync, which can lose data.
+	// Declare a stale replica of the volume in sync, which can lose data. The argument "stale" means
+	// that no replica is in sync.
 	RemedyAction_REMEDY_ACTION_PROMOTE RemedyAction = 38
+	// Declare the volume's replica on one server in sync, which can lose data. The argument is
+	// the server.
+	RemedyAction_REMEDY_ACTION_CHOOSE_REPLICA RemedyAction = 39
+	// Add a disk to a server. The argument is "missing" for a disk that its server cannot find,
+	// "adopted" for one that another server has adopted, or "orphaned" for one of a removed server.
+	RemedyAction_REMEDY_ACTION_ADD_DISK RemedyAction = 40
+	// Remove a server, disk or volume that is permanently lost.
+	RemedyAction_REMEDY_ACTION_REMOVE_LOST RemedyAction = 41
+	// List the events of the kind. The argument "scrub" asks for the mismatches that a scrub found.
+	RemedyAction_REMEDY_ACTION_LIST_EVENTS RemedyAction = 42
+	// Set the cluster's CPU level. The argument is the level, or "auto".
+	RemedyAction_REMEDY_ACTION_SET_CPU_LEVEL RemedyAction = 43
+	// Renew the client's certificate.
+	RemedyAction_REMEDY_ACTION_RENEW RemedyAction = 44
+	// Rebalance the cluster once.
+	RemedyAction_REMEDY_ACTION_REBALANCE RemedyAction = 45
+	// Add the machine to a network. The argument is the network.
+	RemedyAction_REMEDY_ACTION_JOIN_NETWORK RemedyAction = 46
+	// Publish a port of the machine.
+	RemedyAction_REMEDY_ACTION_PUBLISH_PORT RemedyAction = 47
+	// Get the cluster's status from another server. The name lists the servers to choose from.
+	RemedyAction_REMEDY_ACTION_ASK_VOTER RemedyAction = 48
+	// Change the machine's virtual hardware. The argument is a list of settings, such as
+	// "hardware=legacy,disk-bus=ide,chipset=pc".
+	RemedyAction_REMEDY_ACTION_CHANGE_HARDWARE RemedyAction = 49
 )
 
 // Enum value maps for RemedyAction.
@@ -151,6 +179,17 @@ var (
 		36: "REMEDY_ACTION_ALLOW_IMPORT",
 		37: "REMEDY_ACTION_IMPORT_MACHINE",
 		38: "REMEDY_ACTION_PROMOTE",
+		39: "REMEDY_ACTION_CHOOSE_REPLICA",
+		40: "REMEDY_ACTION_ADD_DISK",
+		41: "REMEDY_ACTION_REMOVE_LOST",
+		42: "REMEDY_ACTION_LIST_EVENTS",
+		43: "REMEDY_ACTION_SET_CPU_LEVEL",
+		44: "REMEDY_ACTION_RENEW",
+		45: "REMEDY_ACTION_REBALANCE",
+		46: "REMEDY_ACTION_JOIN_NETWORK",
+		47: "REMEDY_ACTION_PUBLISH_PORT",
+		48: "REMEDY_ACTION_ASK_VOTER",
+		49: "REMEDY_ACTION_CHANGE_HARDWARE",
 	}
 	RemedyAction_value = map[string]int32{
 		"REMEDY_ACTION_UNSPECIFIED":            0,
@@ -192,6 +231,17 @@ var (
 		"REMEDY_ACTION_ALLOW_IMPORT":           36,
 		"REMEDY_ACTION_IMPORT_MACHINE":         37,
 		"REMEDY_ACTION_PROMOTE":                38,
+		"REMEDY_ACTION_CHOOSE_REPLICA":         39,
+		"REMEDY_ACTION_ADD_DISK":               40,
+		"REMEDY_ACTION_REMOVE_LOST":            41,
+		"REMEDY_ACTION_LIST_EVENTS":            42,
+		"REMEDY_ACTION_SET_CPU_LEVEL":          43,
+		"REMEDY_ACTION_RENEW":                  44,
+		"REMEDY_ACTION_REBALANCE":              45,
+		"REMEDY_ACTION_JOIN_NETWORK":           46,
+		"REMEDY_ACTION_PUBLISH_PORT":           47,
+		"REMEDY_ACTION_ASK_VOTER":              48,
+		"REMEDY_ACTION_CHANGE_HARDWARE":        49,
 	}
 )
 
@@ -476,8 +526,64 @@ func (x *ErrorDetail) GetRemedies() []*Remedy {
 	return nil
 }
 
-// Remedy is an action that a caller can take after an error. Clients present it in their own
-// terms: the CLI prints a command. Clients ignore actions that they do not know.
+// Hint attaches remedies to a warning or a problem description in a successful response.
+type Hint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The text that the remedies apply to. It equals the value of a string field in the message that
+	// has the hint, or in a message nested in it.
+	Text string `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	// Actions that may resolve the problem or help to diagnose it, most relevant first.
+	Remedies      []*Remedy `protobuf:"bytes,2,rep,name=remedies,proto3" json:"remedies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Hint) Reset() {
+	*x = Hint{}
+	mi := &file_argon_v1_error_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Hint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Hint) ProtoMessage() {}
+
+func (x *Hint) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_error_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Hint.ProtoReflect.Descriptor instead.
+func (*Hint) Descriptor() ([]byte, []int) {
+	return file_argon_v1_error_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Hint) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Hint) GetRemedies() []*Remedy {
+	if x != nil {
+		return x.Remedies
+	}
+	return nil
+}
+
+// Remedy is an action that a caller can take after an error or a warning. Clients present it in
+// their own terms: the CLI prints a command. Clients ignore actions that they do not know.
 type Remedy struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Action RemedyAction           `protobuf:"varint,1,opt,name=action,proto3,enum=argon.v1.RemedyAction" json:"action,omitempty"`
@@ -494,7 +600,7 @@ type Remedy struct {
 
 func (x *Remedy) Reset() {
 	*x = Remedy{}
-	mi := &file_argon_v1_error_proto_msgTypes[1]
+	mi := &file_argon_v1_error_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +612,7 @@ func (x *Remedy) String() string {
 func (*Remedy) ProtoMessage() {}
 
 func (x *Remedy) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_error_proto_msgTypes[1]
+	mi := &file_argon_v1_error_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +625,7 @@ func (x *Remedy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Remedy.ProtoReflect.Descriptor instead.
 func (*Remedy) Descriptor() ([]byte, []int) {
-	return file_argon_v1_error_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_error_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Remedy) GetAction() RemedyAction {
@@ -563,12 +669,15 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"changed_by\x18\x04 \x01(\tR\tchangedBy\x124\n" +
 	"\achanged\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\achanged\x12\x16\n" +
 	"\x06losses\x18\x06 \x03(\tR\x06losses\x12,\n" +
-	"\bremedies\x18\a \x03(\v2\x10.argon.v1.RemedyR\bremedies\"|\n" +
+	"\bremedies\x18\a \x03(\v2\x10.argon.v1.RemedyR\bremedies\"H\n" +
+	"\x04Hint\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12,\n" +
+	"\bremedies\x18\x02 \x03(\v2\x10.argon.v1.RemedyR\bremedies\"|\n" +
 	"\x06Remedy\x12.\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
-	"\bargument\x18\x04 \x01(\tR\bargument*\x97\t\n" +
+	"\bargument\x18\x04 \x01(\tR\bargument*\xea\v\n" +
 	"\fRemedyAction\x12\x1d\n" +
 	"\x19REMEDY_ACTION_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12REMEDY_ACTION_LIST\x10\x01\x12 \n" +
@@ -609,7 +718,18 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x13REMEDY_ACTION_TRUST\x10#\x12\x1e\n" +
 	"\x1aREMEDY_ACTION_ALLOW_IMPORT\x10$\x12 \n" +
 	"\x1cREMEDY_ACTION_IMPORT_MACHINE\x10%\x12\x19\n" +
-	"\x15REMEDY_ACTION_PROMOTE\x10&*\xa8\x06\n" +
+	"\x15REMEDY_ACTION_PROMOTE\x10&\x12 \n" +
+	"\x1cREMEDY_ACTION_CHOOSE_REPLICA\x10'\x12\x1a\n" +
+	"\x16REMEDY_ACTION_ADD_DISK\x10(\x12\x1d\n" +
+	"\x19REMEDY_ACTION_REMOVE_LOST\x10)\x12\x1d\n" +
+	"\x19REMEDY_ACTION_LIST_EVENTS\x10*\x12\x1f\n" +
+	"\x1bREMEDY_ACTION_SET_CPU_LEVEL\x10+\x12\x17\n" +
+	"\x13REMEDY_ACTION_RENEW\x10,\x12\x1b\n" +
+	"\x17REMEDY_ACTION_REBALANCE\x10-\x12\x1e\n" +
+	"\x1aREMEDY_ACTION_JOIN_NETWORK\x10.\x12\x1e\n" +
+	"\x1aREMEDY_ACTION_PUBLISH_PORT\x10/\x12\x1b\n" +
+	"\x17REMEDY_ACTION_ASK_VOTER\x100\x12!\n" +
+	"\x1dREMEDY_ACTION_CHANGE_HARDWARE\x101*\xa8\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +
@@ -654,24 +774,26 @@ func file_argon_v1_error_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_error_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_error_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_argon_v1_error_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_argon_v1_error_proto_goTypes = []any{
 	(RemedyAction)(0),             // 0: argon.v1.RemedyAction
 	(ErrorReason)(0),              // 1: argon.v1.ErrorReason
 	(*ErrorDetail)(nil),           // 2: argon.v1.ErrorDetail
-	(*Remedy)(nil),                // 3: argon.v1.Remedy
-	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+	(*Hint)(nil),                  // 3: argon.v1.Hint
+	(*Remedy)(nil),                // 4: argon.v1.Remedy
+	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
 }
 var file_argon_v1_error_proto_depIdxs = []int32{
 	1, // 0: argon.v1.ErrorDetail.reason:type_name -> argon.v1.ErrorReason
-	4, // 1: argon.v1.ErrorDetail.changed:type_name -> google.protobuf.Timestamp
-	3, // 2: argon.v1.ErrorDetail.remedies:type_name -> argon.v1.Remedy
-	0, // 3: argon.v1.Remedy.action:type_name -> argon.v1.RemedyAction
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 1: argon.v1.ErrorDetail.changed:type_name -> google.protobuf.Timestamp
+	4, // 2: argon.v1.ErrorDetail.remedies:type_name -> argon.v1.Remedy
+	4, // 3: argon.v1.Hint.remedies:type_name -> argon.v1.Remedy
+	0, // 4: argon.v1.Remedy.action:type_name -> argon.v1.RemedyAction
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_error_proto_init() }
@@ -685,7 +807,7 @@ func file_argon_v1_error_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_error_proto_rawDesc), len(file_argon_v1_error_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -97,7 +97,9 @@ type MachineView struct {
 	// The network name of each interface, in order. Empty for an interface that is in no network.
 	NetworkNames []string `protobuf:"bytes,8,rep,name=network_names,json=networkNames,proto3" json:"network_names,omitempty"`
 	// The CPU usage as a percentage of one CPU, averaged over several minutes. Unset if unknown.
-	CpuPercent    *uint32 `protobuf:"varint,9,opt,name=cpu_percent,json=cpuPercent,proto3,oneof" json:"cpu_percent,omitempty"`
+	CpuPercent *uint32 `protobuf:"varint,9,opt,name=cpu_percent,json=cpuPercent,proto3,oneof" json:"cpu_percent,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,10,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -193,6 +195,13 @@ func (x *MachineView) GetCpuPercent() uint32 {
 		return *x.CpuPercent
 	}
 	return 0
+}
+
+func (x *MachineView) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
+	}
+	return nil
 }
 
 type CreateMachineRequest struct {
@@ -1337,7 +1346,9 @@ type CopyMachineResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Machine *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	// What the new machine shares with the source, one line each.
-	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
+	Notes []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,3,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1382,6 +1393,13 @@ func (x *CopyMachineResponse) GetMachine() *MachineView {
 func (x *CopyMachineResponse) GetNotes() []string {
 	if x != nil {
 		return x.Notes
+	}
+	return nil
+}
+
+func (x *CopyMachineResponse) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
 	}
 	return nil
 }
@@ -2982,8 +3000,10 @@ type ImportMachineResponse struct {
 	// 0 if unknown.
 	TotalBytes uint64 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	// Set in the last message.
-	Machine       *MachineView `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
-	Warnings      []string     `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Machine  *MachineView `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
+	Warnings []string     `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,6,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3049,6 +3069,13 @@ func (x *ImportMachineResponse) GetMachine() *MachineView {
 func (x *ImportMachineResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ImportMachineResponse) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
 	}
 	return nil
 }
@@ -3655,7 +3682,7 @@ var File_argon_v1_machine_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\xea\x02\n" +
+	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x14argon/v1/error.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\x90\x03\n" +
 	"\vMachineView\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1f\n" +
 	"\vserver_name\x18\x02 \x01(\tR\n" +
@@ -3667,7 +3694,9 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x0fpending_hotplug\x18\a \x03(\tR\x0ependingHotplug\x12#\n" +
 	"\rnetwork_names\x18\b \x03(\tR\fnetworkNames\x12$\n" +
 	"\vcpu_percent\x18\t \x01(\rH\x00R\n" +
-	"cpuPercent\x88\x01\x01B\x0e\n" +
+	"cpuPercent\x88\x01\x01\x12$\n" +
+	"\x05hints\x18\n" +
+	" \x03(\v2\x0e.argon.v1.HintR\x05hintsB\x0e\n" +
 	"\f_cpu_percent\"\x84\x04\n" +
 	"\x14CreateMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
@@ -3750,10 +3779,11 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04copy\x18\x02 \x01(\tR\x04copy\x12\x16\n" +
 	"\x06linked\x18\x03 \x01(\bR\x06linked\x12\x18\n" +
-	"\astopped\x18\x04 \x01(\bR\astopped\"\\\n" +
+	"\astopped\x18\x04 \x01(\bR\astopped\"\x82\x01\n" +
 	"\x13CopyMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa9\a\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\x12$\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xa9\a\n" +
 	"\x11SetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
@@ -3869,7 +3899,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04nameB\x06\n" +
-	"\x04part\"\xba\x01\n" +
+	"\x04part\"\xe0\x01\n" +
 	"\x15ImportMachineResponse\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
 	"\n" +
@@ -3877,7 +3907,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x12/\n" +
 	"\amachine\x18\x04 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"V\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12$\n" +
+	"\x05hints\x18\x06 \x03(\v2\x0e.argon.v1.HintR\x05hints\"V\n" +
 	"\x14ExportMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\tR\x06format\x12\x12\n" +
@@ -4063,120 +4094,124 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*ImportMachineRequest_File)(nil),             // 60: argon.v1.ImportMachineRequest.File
 	(*ConvertMachineDefinitionResponse_Disk)(nil), // 61: argon.v1.ConvertMachineDefinitionResponse.Disk
 	(*Machine)(nil),                               // 62: argon.v1.Machine
-	(*MachineSpec)(nil),                           // 63: argon.v1.MachineSpec
-	(*AppVolume)(nil),                             // 64: argon.v1.AppVolume
-	(*Storage)(nil),                               // 65: argon.v1.Storage
-	(MachineState)(0),                             // 66: argon.v1.MachineState
-	(BootFrom)(0),                                 // 67: argon.v1.BootFrom
-	(*fieldmaskpb.FieldMask)(nil),                 // 68: google.protobuf.FieldMask
-	(*PublishedPort)(nil),                         // 69: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),                      // 70: argon.v1.NetworkInterface
-	(*CheckpointView)(nil),                        // 71: argon.v1.CheckpointView
-	(*durationpb.Duration)(nil),                   // 72: google.protobuf.Duration
-	(*CloudInit)(nil),                             // 73: argon.v1.CloudInit
+	(*Hint)(nil),                                  // 63: argon.v1.Hint
+	(*MachineSpec)(nil),                           // 64: argon.v1.MachineSpec
+	(*AppVolume)(nil),                             // 65: argon.v1.AppVolume
+	(*Storage)(nil),                               // 66: argon.v1.Storage
+	(MachineState)(0),                             // 67: argon.v1.MachineState
+	(BootFrom)(0),                                 // 68: argon.v1.BootFrom
+	(*fieldmaskpb.FieldMask)(nil),                 // 69: google.protobuf.FieldMask
+	(*PublishedPort)(nil),                         // 70: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),                      // 71: argon.v1.NetworkInterface
+	(*CheckpointView)(nil),                        // 72: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),                   // 73: google.protobuf.Duration
+	(*CloudInit)(nil),                             // 74: argon.v1.CloudInit
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	62, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
-	63, // 1: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	57, // 2: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
-	64, // 3: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
-	65, // 4: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
-	1,  // 5: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
-	66, // 6: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
-	58, // 7: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
-	1,  // 8: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
-	1,  // 9: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 10: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
-	67, // 11: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
-	1,  // 12: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 13: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 14: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 15: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 16: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
-	63, // 17: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	68, // 18: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
-	69, // 19: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
-	59, // 20: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
-	70, // 21: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
-	52, // 22: argon.v1.SetMachineRequest.create_disks:type_name -> argon.v1.NewDisk
-	1,  // 23: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
-	71, // 24: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
-	1,  // 25: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 26: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 27: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
-	72, // 28: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
-	1,  // 29: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 30: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	73, // 31: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
-	1,  // 32: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
-	2,  // 33: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	60, // 34: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
-	1,  // 35: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
-	65, // 36: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
-	2,  // 37: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	3,  // 38: argon.v1.CreateMachineFromUrlResponse.result:type_name -> argon.v1.CreateMachineResponse
-	0,  // 39: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
-	63, // 40: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
-	61, // 41: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
-	2,  // 42: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
-	4,  // 43: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
-	6,  // 44: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
-	8,  // 45: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
-	10, // 46: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
-	12, // 47: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
-	14, // 48: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
-	32, // 49: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
-	34, // 50: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	36, // 51: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
-	22, // 52: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
-	16, // 53: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
-	18, // 54: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
-	20, // 55: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
-	24, // 56: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
-	26, // 57: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
-	28, // 58: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
-	30, // 59: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
-	40, // 60: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	38, // 61: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	42, // 62: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	44, // 63: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	46, // 64: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	48, // 65: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	50, // 66: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	53, // 67: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
-	55, // 68: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
-	3,  // 69: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
-	5,  // 70: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
-	7,  // 71: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
-	9,  // 72: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
-	11, // 73: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	13, // 74: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	15, // 75: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
-	33, // 76: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	35, // 77: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	37, // 78: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
-	23, // 79: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
-	17, // 80: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	19, // 81: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	21, // 82: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	25, // 83: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	27, // 84: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	29, // 85: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	31, // 86: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	41, // 87: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	39, // 88: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	43, // 89: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	45, // 90: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	47, // 91: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	49, // 92: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	51, // 93: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	54, // 94: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
-	56, // 95: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
-	69, // [69:96] is the sub-list for method output_type
-	42, // [42:69] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	63, // 1: argon.v1.MachineView.hints:type_name -> argon.v1.Hint
+	64, // 2: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	57, // 3: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
+	65, // 4: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
+	66, // 5: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
+	1,  // 6: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
+	67, // 7: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
+	58, // 8: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
+	1,  // 9: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
+	1,  // 10: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 11: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
+	68, // 12: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
+	1,  // 13: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 14: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 15: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 16: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 17: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
+	63, // 18: argon.v1.CopyMachineResponse.hints:type_name -> argon.v1.Hint
+	64, // 19: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	69, // 20: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
+	70, // 21: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
+	59, // 22: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
+	71, // 23: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
+	52, // 24: argon.v1.SetMachineRequest.create_disks:type_name -> argon.v1.NewDisk
+	1,  // 25: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
+	72, // 26: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
+	1,  // 27: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 28: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 29: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
+	73, // 30: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
+	1,  // 31: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 32: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
+	74, // 33: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
+	1,  // 34: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
+	2,  // 35: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	60, // 36: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
+	1,  // 37: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
+	63, // 38: argon.v1.ImportMachineResponse.hints:type_name -> argon.v1.Hint
+	66, // 39: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
+	2,  // 40: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	3,  // 41: argon.v1.CreateMachineFromUrlResponse.result:type_name -> argon.v1.CreateMachineResponse
+	0,  // 42: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
+	64, // 43: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
+	61, // 44: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
+	2,  // 45: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
+	4,  // 46: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
+	6,  // 47: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
+	8,  // 48: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
+	10, // 49: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
+	12, // 50: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
+	14, // 51: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
+	32, // 52: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
+	34, // 53: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
+	36, // 54: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
+	22, // 55: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
+	16, // 56: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
+	18, // 57: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
+	20, // 58: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
+	24, // 59: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
+	26, // 60: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
+	28, // 61: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
+	30, // 62: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
+	40, // 63: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
+	38, // 64: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	42, // 65: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	44, // 66: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	46, // 67: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	48, // 68: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	50, // 69: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	53, // 70: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
+	55, // 71: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
+	3,  // 72: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
+	5,  // 73: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
+	7,  // 74: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
+	9,  // 75: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
+	11, // 76: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	13, // 77: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	15, // 78: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
+	33, // 79: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	35, // 80: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	37, // 81: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
+	23, // 82: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
+	17, // 83: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	19, // 84: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	21, // 85: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	25, // 86: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	27, // 87: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	29, // 88: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	31, // 89: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	41, // 90: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	39, // 91: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	43, // 92: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	45, // 93: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	47, // 94: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	49, // 95: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	51, // 96: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	54, // 97: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
+	56, // 98: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
+	72, // [72:99] is the sub-list for method output_type
+	45, // [45:72] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_service_proto_init() }
@@ -4185,6 +4220,7 @@ func file_argon_v1_machine_service_proto_init() {
 		return
 	}
 	file_argon_v1_checkpoint_service_proto_init()
+	file_argon_v1_error_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_app_proto_init()

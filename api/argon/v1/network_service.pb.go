@@ -777,7 +777,9 @@ type TraceNetworkResponse struct {
 	// The hops of the path, one line each.
 	Hops []string `protobuf:"bytes,1,rep,name=hops,proto3" json:"hops,omitempty"`
 	// A one-line reason why the packet is dropped. Empty if it is delivered.
-	DropReason    string `protobuf:"bytes,2,opt,name=drop_reason,json=dropReason,proto3" json:"drop_reason,omitempty"`
+	DropReason string `protobuf:"bytes,2,opt,name=drop_reason,json=dropReason,proto3" json:"drop_reason,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,3,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -826,11 +828,18 @@ func (x *TraceNetworkResponse) GetDropReason() string {
 	return ""
 }
 
+func (x *TraceNetworkResponse) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
+	}
+	return nil
+}
+
 var File_argon_v1_network_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xc3\x01\n" +
+	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xc3\x01\n" +
 	"\vNetworkView\x12+\n" +
 	"\anetwork\x18\x01 \x01(\v2\x11.argon.v1.NetworkR\anetwork\x12\x1e\n" +
 	"\n" +
@@ -880,11 +889,12 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x10\n" +
-	"\x03udp\x18\x04 \x01(\bR\x03udp\"K\n" +
+	"\x03udp\x18\x04 \x01(\bR\x03udp\"q\n" +
 	"\x14TraceNetworkResponse\x12\x12\n" +
 	"\x04hops\x18\x01 \x03(\tR\x04hops\x12\x1f\n" +
 	"\vdrop_reason\x18\x02 \x01(\tR\n" +
-	"dropReason2\xd6\x04\n" +
+	"dropReason\x12$\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints2\xd6\x04\n" +
 	"\x0eNetworkService\x12c\n" +
 	"\rCreateNetwork\x12\x1e.argon.v1.CreateNetworkRequest\x1a\x1f.argon.v1.CreateNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\anetwork\x10\x06\x18\x01\x12`\n" +
@@ -932,6 +942,7 @@ var file_argon_v1_network_service_proto_goTypes = []any{
 	(*Network)(nil),               // 14: argon.v1.Network
 	(*NetworkSpec)(nil),           // 15: argon.v1.NetworkSpec
 	(*fieldmaskpb.FieldMask)(nil), // 16: google.protobuf.FieldMask
+	(*Hint)(nil),                  // 17: argon.v1.Hint
 }
 var file_argon_v1_network_service_proto_depIdxs = []int32{
 	14, // 0: argon.v1.NetworkView.network:type_name -> argon.v1.Network
@@ -943,23 +954,24 @@ var file_argon_v1_network_service_proto_depIdxs = []int32{
 	15, // 6: argon.v1.SetNetworkRequest.spec:type_name -> argon.v1.NetworkSpec
 	16, // 7: argon.v1.SetNetworkRequest.update_mask:type_name -> google.protobuf.FieldMask
 	0,  // 8: argon.v1.SetNetworkResponse.network:type_name -> argon.v1.NetworkView
-	2,  // 9: argon.v1.NetworkService.CreateNetwork:input_type -> argon.v1.CreateNetworkRequest
-	4,  // 10: argon.v1.NetworkService.ListNetworks:input_type -> argon.v1.ListNetworksRequest
-	6,  // 11: argon.v1.NetworkService.GetNetwork:input_type -> argon.v1.GetNetworkRequest
-	8,  // 12: argon.v1.NetworkService.SetNetwork:input_type -> argon.v1.SetNetworkRequest
-	10, // 13: argon.v1.NetworkService.RemoveNetwork:input_type -> argon.v1.RemoveNetworkRequest
-	12, // 14: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
-	3,  // 15: argon.v1.NetworkService.CreateNetwork:output_type -> argon.v1.CreateNetworkResponse
-	5,  // 16: argon.v1.NetworkService.ListNetworks:output_type -> argon.v1.ListNetworksResponse
-	7,  // 17: argon.v1.NetworkService.GetNetwork:output_type -> argon.v1.GetNetworkResponse
-	9,  // 18: argon.v1.NetworkService.SetNetwork:output_type -> argon.v1.SetNetworkResponse
-	11, // 19: argon.v1.NetworkService.RemoveNetwork:output_type -> argon.v1.RemoveNetworkResponse
-	13, // 20: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
-	15, // [15:21] is the sub-list for method output_type
-	9,  // [9:15] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	17, // 9: argon.v1.TraceNetworkResponse.hints:type_name -> argon.v1.Hint
+	2,  // 10: argon.v1.NetworkService.CreateNetwork:input_type -> argon.v1.CreateNetworkRequest
+	4,  // 11: argon.v1.NetworkService.ListNetworks:input_type -> argon.v1.ListNetworksRequest
+	6,  // 12: argon.v1.NetworkService.GetNetwork:input_type -> argon.v1.GetNetworkRequest
+	8,  // 13: argon.v1.NetworkService.SetNetwork:input_type -> argon.v1.SetNetworkRequest
+	10, // 14: argon.v1.NetworkService.RemoveNetwork:input_type -> argon.v1.RemoveNetworkRequest
+	12, // 15: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
+	3,  // 16: argon.v1.NetworkService.CreateNetwork:output_type -> argon.v1.CreateNetworkResponse
+	5,  // 17: argon.v1.NetworkService.ListNetworks:output_type -> argon.v1.ListNetworksResponse
+	7,  // 18: argon.v1.NetworkService.GetNetwork:output_type -> argon.v1.GetNetworkResponse
+	9,  // 19: argon.v1.NetworkService.SetNetwork:output_type -> argon.v1.SetNetworkResponse
+	11, // 20: argon.v1.NetworkService.RemoveNetwork:output_type -> argon.v1.RemoveNetworkResponse
+	13, // 21: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
+	16, // [16:22] is the sub-list for method output_type
+	10, // [10:16] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_network_service_proto_init() }
@@ -967,6 +979,7 @@ func file_argon_v1_network_service_proto_init() {
 	if File_argon_v1_network_service_proto != nil {
 		return
 	}
+	file_argon_v1_error_proto_init()
 	file_argon_v1_network_proto_init()
 	file_argon_v1_permission_proto_init()
 	type x struct{}

@@ -119,7 +119,9 @@ type AddDiskResponse struct {
 	// The action taken for each replica, or the planned action in a dry run, one line each.
 	Adoptions []string `protobuf:"bytes,6,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
 	// The server already uses the disk; only replicas that are not yet adopted are affected.
-	Attached      bool `protobuf:"varint,7,opt,name=attached,proto3" json:"attached,omitempty"`
+	Attached bool `protobuf:"varint,7,opt,name=attached,proto3" json:"attached,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,8,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -201,6 +203,13 @@ func (x *AddDiskResponse) GetAttached() bool {
 		return x.Attached
 	}
 	return false
+}
+
+func (x *AddDiskResponse) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
+	}
+	return nil
 }
 
 // DiskLabel identifies an Argon disk and the server that last used it.
@@ -824,6 +833,8 @@ type ServerView struct {
 	Disks []*DiskView `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
 	// What would become unavailable if the server were powered off now, one line each.
 	ShutdownRisks []string `protobuf:"bytes,11,rep,name=shutdown_risks,json=shutdownRisks,proto3" json:"shutdown_risks,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,21,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -938,6 +949,13 @@ func (x *ServerView) GetDisks() []*DiskView {
 func (x *ServerView) GetShutdownRisks() []string {
 	if x != nil {
 		return x.ShutdownRisks
+	}
+	return nil
+}
+
+func (x *ServerView) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
 	}
 	return nil
 }
@@ -2133,14 +2151,14 @@ var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x01\n" +
+	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x01\n" +
 	"\x0eAddDiskRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05class\x18\x03 \x01(\tR\x05class\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vattach_only\x18\x05 \x01(\bR\n" +
-	"attachOnly\"\xee\x01\n" +
+	"attachOnly\"\x94\x02\n" +
 	"\x0fAddDiskResponse\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\tR\x05found\x12\x18\n" +
 	"\aformats\x18\x02 \x01(\bR\aformats\x12\x12\n" +
@@ -2148,7 +2166,8 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x05label\x18\x04 \x01(\v2\x13.argon.v1.DiskLabelR\x05label\x122\n" +
 	"\breplicas\x18\x05 \x03(\v2\x16.argon.v1.FoundReplicaR\breplicas\x12\x1c\n" +
 	"\tadoptions\x18\x06 \x03(\tR\tadoptions\x12\x1a\n" +
-	"\battached\x18\a \x01(\bR\battached\"\x81\x01\n" +
+	"\battached\x18\a \x01(\bR\battached\x12$\n" +
+	"\x05hints\x18\b \x03(\v2\x0e.argon.v1.HintR\x05hints\"\x81\x01\n" +
 	"\tDiskLabel\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -2194,7 +2213,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x10DiagnoseResponse\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xa4\x03\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xca\x03\n" +
 	"\n" +
 	"ServerView\x12(\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerR\x06server\x12\x14\n" +
@@ -2209,7 +2228,8 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x05relay\x18\t \x01(\bR\x05relay\x12(\n" +
 	"\x05disks\x18\n" +
 	" \x03(\v2\x12.argon.v1.DiskViewR\x05disks\x12%\n" +
-	"\x0eshutdown_risks\x18\v \x03(\tR\rshutdownRisks\"\xe3\x01\n" +
+	"\x0eshutdown_risks\x18\v \x03(\tR\rshutdownRisks\x12$\n" +
+	"\x05hints\x18\x15 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xe3\x01\n" +
 	"\x0eServerEndpoint\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2367,70 +2387,73 @@ var file_argon_v1_server_service_proto_goTypes = []any{
 	(*ActivateServerRequest)(nil),   // 31: argon.v1.ActivateServerRequest
 	(*ActivateServerResponse)(nil),  // 32: argon.v1.ActivateServerResponse
 	nil,                             // 33: argon.v1.SetServerRequest.LabelsEntry
-	(*Disk)(nil),                    // 34: argon.v1.Disk
-	(*DiskUsage)(nil),               // 35: argon.v1.DiskUsage
-	(*Server)(nil),                  // 36: argon.v1.Server
-	(*Resources)(nil),               // 37: argon.v1.Resources
-	(*Usage)(nil),                   // 38: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),   // 39: google.protobuf.Timestamp
-	(Role)(0),                       // 40: argon.v1.Role
+	(*Hint)(nil),                    // 34: argon.v1.Hint
+	(*Disk)(nil),                    // 35: argon.v1.Disk
+	(*DiskUsage)(nil),               // 36: argon.v1.DiskUsage
+	(*Server)(nil),                  // 37: argon.v1.Server
+	(*Resources)(nil),               // 38: argon.v1.Resources
+	(*Usage)(nil),                   // 39: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),   // 40: google.protobuf.Timestamp
+	(Role)(0),                       // 41: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
 	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
-	11, // 2: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	34, // 3: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	35, // 4: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	36, // 5: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	37, // 6: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	38, // 7: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	6,  // 8: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	39, // 9: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	33, // 10: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	40, // 11: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	11, // 12: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	11, // 13: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 14: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
-	12, // 15: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
-	12, // 16: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
-	12, // 17: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
-	11, // 18: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	11, // 19: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 20: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 21: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	23, // 22: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	25, // 23: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	27, // 24: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	29, // 25: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	31, // 26: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	15, // 27: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	16, // 28: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	19, // 29: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
-	21, // 30: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	13, // 31: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	9,  // 32: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	7,  // 33: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	0,  // 34: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	4,  // 35: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	24, // 36: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	26, // 37: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	28, // 38: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	30, // 39: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	32, // 40: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	18, // 41: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	17, // 42: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	20, // 43: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
-	22, // 44: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	14, // 45: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	10, // 46: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	8,  // 47: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	1,  // 48: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	5,  // 49: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	36, // [36:50] is the sub-list for method output_type
-	22, // [22:36] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	34, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
+	11, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
+	35, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	36, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	37, // 6: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	38, // 7: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	39, // 8: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	6,  // 9: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	34, // 10: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
+	40, // 11: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	33, // 12: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	41, // 13: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	11, // 14: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	11, // 15: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 16: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
+	12, // 17: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
+	12, // 18: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
+	12, // 19: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
+	11, // 20: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	11, // 21: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 22: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 23: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	23, // 24: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	25, // 25: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	27, // 26: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	29, // 27: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	31, // 28: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	15, // 29: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	16, // 30: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	19, // 31: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
+	21, // 32: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	13, // 33: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	9,  // 34: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	7,  // 35: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	0,  // 36: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	4,  // 37: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	24, // 38: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	26, // 39: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	28, // 40: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	30, // 41: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	32, // 42: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	18, // 43: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	17, // 44: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	20, // 45: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
+	22, // 46: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	14, // 47: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	10, // 48: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	8,  // 49: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	1,  // 50: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	5,  // 51: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	38, // [38:52] is the sub-list for method output_type
+	24, // [24:38] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -2438,6 +2461,7 @@ func file_argon_v1_server_service_proto_init() {
 	if File_argon_v1_server_service_proto != nil {
 		return
 	}
+	file_argon_v1_error_proto_init()
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_server_proto_init()

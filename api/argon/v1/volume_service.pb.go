@@ -96,7 +96,9 @@ type VolumeView struct {
 	// The base that the volume still depends on, such as "image debian" or "snapshot db/monday".
 	Base string `protobuf:"bytes,7,opt,name=base,proto3" json:"base,omitempty"`
 	// The volumes that are based on this volume's snapshots.
-	Clones        []string `protobuf:"bytes,8,rep,name=clones,proto3" json:"clones,omitempty"`
+	Clones []string `protobuf:"bytes,8,rep,name=clones,proto3" json:"clones,omitempty"`
+	// Remedies for the problems that this message describes.
+	Hints         []*Hint `protobuf:"bytes,9,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -183,6 +185,13 @@ func (x *VolumeView) GetBase() string {
 func (x *VolumeView) GetClones() []string {
 	if x != nil {
 		return x.Clones
+	}
+	return nil
+}
+
+func (x *VolumeView) GetHints() []*Hint {
+	if x != nil {
+		return x.Hints
 	}
 	return nil
 }
@@ -2055,7 +2064,7 @@ var File_argon_v1_volume_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\"\xa4\x02\n" +
+	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\"\xca\x02\n" +
 	"\n" +
 	"VolumeView\x12(\n" +
 	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12.\n" +
@@ -2065,7 +2074,8 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\bactivity\x18\x05 \x03(\tR\bactivity\x12,\n" +
 	"\x05usage\x18\x06 \x03(\v2\x16.argon.v1.ReplicaUsageR\x05usage\x12\x12\n" +
 	"\x04base\x18\a \x01(\tR\x04base\x12\x16\n" +
-	"\x06clones\x18\b \x03(\tR\x06clones\"\xee\x03\n" +
+	"\x06clones\x18\b \x03(\tR\x06clones\x12$\n" +
+	"\x05hints\x18\t \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xee\x03\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -2287,69 +2297,71 @@ var file_argon_v1_volume_service_proto_goTypes = []any{
 	(*Volume)(nil),                      // 34: argon.v1.Volume
 	(*VolumeStatus)(nil),                // 35: argon.v1.VolumeStatus
 	(*ReplicaUsage)(nil),                // 36: argon.v1.ReplicaUsage
-	(VolumeStore)(0),                    // 37: argon.v1.VolumeStore
-	(*Storage)(nil),                     // 38: argon.v1.Storage
-	(*Progress)(nil),                    // 39: argon.v1.Progress
+	(*Hint)(nil),                        // 37: argon.v1.Hint
+	(VolumeStore)(0),                    // 38: argon.v1.VolumeStore
+	(*Storage)(nil),                     // 39: argon.v1.Storage
+	(*Progress)(nil),                    // 40: argon.v1.Progress
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
 	34, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
 	35, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
 	0,  // 2: argon.v1.VolumeView.health:type_name -> argon.v1.VolumeHealth
 	36, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
-	37, // 4: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
-	30, // 5: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
-	38, // 6: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
-	1,  // 7: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	0,  // 8: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
-	1,  // 9: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
-	1,  // 10: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 11: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 12: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
-	31, // 13: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
-	38, // 14: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
-	1,  // 15: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 16: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 17: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 18: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	32, // 19: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	39, // 20: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	33, // 21: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	39, // 22: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	1,  // 23: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 24: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	2,  // 25: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 26: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	6,  // 27: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	8,  // 28: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	10, // 29: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	12, // 30: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	14, // 31: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	16, // 32: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	17, // 33: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
-	28, // 34: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	20, // 35: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
-	22, // 36: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	24, // 37: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	26, // 38: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 39: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 40: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	7,  // 41: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	9,  // 42: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	11, // 43: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	13, // 44: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	15, // 45: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	19, // 46: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	18, // 47: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
-	29, // 48: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	21, // 49: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
-	23, // 50: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	25, // 51: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	27, // 52: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	39, // [39:53] is the sub-list for method output_type
-	25, // [25:39] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	37, // 4: argon.v1.VolumeView.hints:type_name -> argon.v1.Hint
+	38, // 5: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
+	30, // 6: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
+	39, // 7: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
+	1,  // 8: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	0,  // 9: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
+	1,  // 10: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
+	1,  // 11: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 12: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 13: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
+	31, // 14: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
+	39, // 15: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
+	1,  // 16: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 17: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 18: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 19: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	32, // 20: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	40, // 21: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	33, // 22: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	40, // 23: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	1,  // 24: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 25: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	2,  // 26: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
+	4,  // 27: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
+	6,  // 28: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
+	8,  // 29: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
+	10, // 30: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
+	12, // 31: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	14, // 32: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	16, // 33: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
+	17, // 34: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
+	28, // 35: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	20, // 36: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
+	22, // 37: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	24, // 38: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	26, // 39: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	3,  // 40: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
+	5,  // 41: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
+	7,  // 42: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
+	9,  // 43: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
+	11, // 44: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
+	13, // 45: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	15, // 46: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	19, // 47: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
+	18, // 48: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
+	29, // 49: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	21, // 50: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
+	23, // 51: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	25, // 52: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	27, // 53: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	40, // [40:54] is the sub-list for method output_type
+	26, // [26:40] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -2357,6 +2369,7 @@ func file_argon_v1_volume_service_proto_init() {
 	if File_argon_v1_volume_service_proto != nil {
 		return
 	}
+	file_argon_v1_error_proto_init()
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_volume_proto_init()

@@ -91,8 +91,7 @@ func (l *launcher) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hyp
 			return nil, err
 		}
 		if v := l.View.State().Volumes.Get(d.GetId()); record.IsContainer(m) && !record.Trusted(v) {
-			// The text becomes the machine's status message, which cannot carry a remedy.
-			return nil, fmt.Errorf("%w; run `argon volume trust %s` to let servers mount it", record.UntrustedError(v), v.GetMeta().GetName())
+			return nil, record.UntrustedError(v)
 		}
 		disks = append(disks, disk)
 	}

@@ -32,7 +32,7 @@ func TestContainerGetsTrustedVolumesOnly(t *testing.T) {
 		}
 		m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}, Kind: c.kind}
 		_, err := a.disksOf(m, &argonv1.Hardware{Disks: []*argonv1.Device{{Id: c.volume}}})
-		if (err != nil) != c.refused || err != nil && !strings.Contains(err.Error(), "argon volume trust "+c.volume) {
+		if (err != nil) != c.refused || err != nil && !strings.Contains(err.Error(), "volume "+c.volume+" is untrusted") {
 			t.Errorf("%s: got %v, want refused=%t", c.volume, err, c.refused)
 		}
 	}

@@ -19,9 +19,6 @@ import (
 // This file records the health of this server's disks in its record, and deletes replicas that were
 // left on a failed disk.
 
-// diskNotFound is the problem of a disk that the catalog records but this server has not found.
-const diskNotFound = "not found: connect it and run `argon disk add`, or run `argon disk rm` if it is lost"
-
 // diskUse is the observed state of this server's disks. Reconciler.mu guards it.
 type diskUse struct {
 	leftovers map[Leftover]bool
@@ -100,7 +97,7 @@ func withObserved(st *catalog.State, s *argonv1.Server, observed []*argonv1.Disk
 		seen := slices.ContainsFunc(observed, func(o *argonv1.Disk) bool { return o.GetName() == d.GetName() })
 		if !seen && (!d.GetLeaving() || anyReplicaOn(st, s.GetMeta().GetId(), d.GetName())) {
 			missing := proto.CloneOf(d)
-			missing.Problem = diskNotFound
+			missing.Problem = record.DiskNotFound
 			observed = append(observed, missing)
 		}
 	}

@@ -47,25 +47,28 @@ func TrustsCAs(s *argonv1.Server, c *argonv1.Cluster) bool {
 // A rotation has three requirements, in order. All servers must trust the new CA before it issues
 // any certificate. All clients must have a certificate from the new CA before servers switch to
 // theirs. Finally, all servers must have a certificate from the new CA.
-func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []string {
+func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []*argonv1.Hint {
 	change := c.GetCaRotation()
 	if change == nil {
 		return nil
 	}
-	var waits []string
+	var waits []*argonv1.Hint
 	for _, s := range servers {
 		switch {
 		case !TrustsCAs(s, c):
-			waits = append(waits, fmt.Sprintf("server %s does not trust both CAs yet: it updates automatically while running; remove it if it is permanently gone", s.GetMeta().GetName()))
+			waits = append(waits, &argonv1.Hint{Text: fmt.Sprintf("server %s does not trust both CAs yet: it updates automatically while running; remove it if it is permanently gone", s.GetMeta().GetName())})
 		case change.GetReplaced() && s.GetIssuingCa() != CAID(c.GetCaCertificatePem()):
-			waits = append(waits, fmt.Sprintf("server %s has no certificate from the new CA yet: it renews automatically while running; remove it if it is permanently gone", s.GetMeta().GetName()))
+			waits = append(waits, &argonv1.Hint{Text: fmt.Sprintf("server %s has no certificate from the new CA yet: it renews automatically while running; remove it if it is permanently gone", s.GetMeta().GetName())})
 		}
 	}
 	if len(waits) > 0 || change.GetReplaced() {
 		return waits
 	}
 	for _, name := range clientsWithout(clients, CAID(change.GetOtherCaCertificatePem()), now) {
-		waits = append(waits, fmt.Sprintf("client %s has no certificate from the new CA: run `argon client renew` on it, or remove it with `argon client rm %s`", name, name))
+		waits = append(waits, &argonv1.Hint{Text: fmt.Sprintf("client %s has no certificate from the new CA", name), Remedies: []*argonv1.Remedy{
+			{Action: argonv1.RemedyAction_REMEDY_ACTION_RENEW, Kind: "client", Name: name},
+			{Action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, Kind: "client", Name: name},
+		}})
 	}
 	return waits
 }

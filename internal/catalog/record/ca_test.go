@@ -40,7 +40,7 @@ func TestCARotationBlockers(t *testing.T) {
 		{"rotation complete", replaced, server(next, next, old), []*argonv1.ClientCertificate{client(old, time.Hour)}, ""},
 	} {
 		got := CARotationBlockers(tt.cluster, tt.servers, tt.clients, now)
-		if (len(got) == 0) != (tt.want == "") || len(got) > 1 || len(got) == 1 && !strings.HasPrefix(got[0], tt.want) {
+		if (len(got) == 0) != (tt.want == "") || len(got) > 1 || len(got) == 1 && !strings.HasPrefix(got[0].GetText(), tt.want) {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}

@@ -152,3 +152,11 @@ func MayStay(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 func OnlyInParent(v *argonv1.Volume) bool {
 	return v.GetEpoch() == 0 && v.GetBase().GetVolumeId() != "" && !AnyInSync(v)
 }
+
+// These are the problems of a disk for which the API suggests remedies.
+const (
+	// DiskNotFound is the problem of a disk that the catalog records but its server has not found.
+	DiskNotFound = "not found"
+	// DiskAdopted is the problem of a disk whose label names another server.
+	DiskAdopted = "another server has adopted the disk"
+)

@@ -128,3 +128,8 @@ func SnapshotServers(v *argonv1.Volume, s *argonv1.Snapshot) []string {
 	}
 	return ids
 }
+
+// NoInSyncReplica returns the status reason of a machine that waits because v has no in-sync replica.
+func NoInSyncReplica(v *argonv1.Volume) string {
+	return "volume " + v.GetMeta().GetName() + " has no in-sync replica"
+}

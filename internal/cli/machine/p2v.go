@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
@@ -85,7 +86,9 @@ func importHost(ctx context.Context, sess *session.Session, c *client.Client, re
 	for _, one := range all {
 		s.VolumeIds, uris = append(s.VolumeIds, one.volume), append(uris, one.uri)
 	}
-	sess.Warn(bootcheck.Check(ctx, req.GetName(), hardware.Bus(s.GetModel()), uris))
+	for _, h := range bootcheck.Check(ctx, req.GetName(), hardware.Bus(s.GetModel()), uris) {
+		sess.Warn([]string{command.RenderHint(h)})
+	}
 	detach()
 	if err := awaitDetached(ctx, c, s.GetVolumeIds()); err != nil || !f.last {
 		return nil, err

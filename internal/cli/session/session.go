@@ -46,8 +46,9 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 
 // Dial creates a client from the connection flags.
 func (s *Session) Dial() (*client.Client, error) {
+	interceptors := []connect.Interceptor{command.HintInterceptor{}}
 	if s.Server == "" {
-		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir))})
+		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir)), Interceptors: interceptors})
 	}
 	certs, err := s.CredentialsDir()
 	if err != nil {
@@ -57,7 +58,7 @@ func (s *Session) Dial() (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return client.Dial(client.Options{Address: s.Server, Credentials: credentials})
+	return client.Dial(client.Options{Address: s.Server, Credentials: credentials, Interceptors: interceptors})
 }
 
 // WithClient adapts a function that needs a client to a cobra RunE function.

@@ -56,6 +56,13 @@ const (
 	ActionAllowImport          = argonv1.RemedyAction_REMEDY_ACTION_ALLOW_IMPORT
 	ActionImportMachine        = argonv1.RemedyAction_REMEDY_ACTION_IMPORT_MACHINE
 	ActionPromote              = argonv1.RemedyAction_REMEDY_ACTION_PROMOTE
+	ActionChooseReplica        = argonv1.RemedyAction_REMEDY_ACTION_CHOOSE_REPLICA
+	ActionAddDisk              = argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK
+	ActionRemoveLost           = argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST
+	ActionSetCPULevel          = argonv1.RemedyAction_REMEDY_ACTION_SET_CPU_LEVEL
+	ActionRebalance            = argonv1.RemedyAction_REMEDY_ACTION_REBALANCE
+	ActionAskVoter             = argonv1.RemedyAction_REMEDY_ACTION_ASK_VOTER
+	ActionPublishPort          = argonv1.RemedyAction_REMEDY_ACTION_PUBLISH_PORT
 )
 
 // Remedy returns a suggestion to apply action to an object. The name is empty if the action needs

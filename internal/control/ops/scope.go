@@ -2,7 +2,6 @@ package ops
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/dustin/go-humanize/english"
@@ -98,7 +97,9 @@ func (s Scope) ErrNotAssigned(ref ObjectRef) error {
 func (s Scope) RedactServers(servers ...*argonv1.ServerView) {
 	for _, v := range servers {
 		if s.Confined() && v.GetServer().GetMeta().GetId() != s.ConfinedTo {
+			hidden := v.GetDraining()
 			v.Draining, v.RemovalRisks, v.ShutdownRisks, v.Usage = nil, nil, nil, nil
+			v.Hints = slices.DeleteFunc(v.Hints, func(h *argonv1.Hint) bool { return slices.Contains(hidden, h.GetText()) })
 		}
 	}
 }
@@ -110,11 +111,12 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 		return
 	}
 	s.RedactServers(res.GetServers()...)
-	res.CaRotationBlockers = nil
+	res.CaRotationBlockers, res.Hints = nil, nil
 	if res.GetSurvivability().GetLimit() == argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS {
 		res.Survivability.Detail = "limited by the replicas of a volume or an image"
 	}
 	if n := len(res.GetWarnings()); n > 0 {
-		res.Warnings = []string{fmt.Sprintf("%s hidden on a server that never votes: run `argon status` on %s", english.Plural(n, "warning is", "warnings are"), VoterNames(s.State))}
+		hidden := record.Hint(english.Plural(n, "warning is", "warnings are")+" hidden on a server that never votes", Remedy(ActionAskVoter, "server", VoterNames(s.State)))
+		res.Warnings, res.Hints = []string{hidden.GetText()}, Actionable(hidden)
 	}
 }

@@ -1,7 +1,6 @@
 package trace
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 
@@ -43,19 +42,19 @@ func (w *walk) outside() bool {
 // the sender.
 func (w *walk) noSharedNetwork(to *argonv1.Machine) bool {
 	from, name := w.From.GetMeta().GetName(), to.GetMeta().GetName()
-	advice := fmt.Sprintf("publish a port with `argon machine set %s --publish`", name)
+	for _, p := range slices.Backward(to.GetSpec().GetPorts()) {
+		if p.GetGuestPort() == uint32(w.Port) && p.GetUdp() == w.UDP {
+			return w.stop("%s and %s share no network: use published port %s on another server", from, name, record.FormatPort(p.GetClusterPort(), p.GetUdp()))
+		}
+	}
+	w.suggest(argonv1.RemedyAction_REMEDY_ACTION_PUBLISH_PORT, "machine", name, "")
 	for _, i := range to.GetSpec().GetNetworks() {
 		if n := w.st.Networks.Get(i.GetNetworkId()); n != nil {
-			advice = fmt.Sprintf("connect them with `argon machine network add %s %s`", from, n.GetMeta().GetName())
+			w.suggest(argonv1.RemedyAction_REMEDY_ACTION_JOIN_NETWORK, "machine", from, n.GetMeta().GetName())
 			break
 		}
 	}
-	for _, p := range to.GetSpec().GetPorts() {
-		if p.GetGuestPort() == uint32(w.Port) && p.GetUdp() == w.UDP {
-			advice = fmt.Sprintf("use published port %s on another server", record.FormatPort(p.GetClusterPort(), p.GetUdp()))
-		}
-	}
-	return w.stop("%s and %s share no network: %s", from, name, advice)
+	return w.stop("%s and %s share no network", from, name)
 }
 
 // egress traces the packet out of the sender's first interface that is not isolated. to is the
@@ -167,7 +166,8 @@ func (w *walk) viaFloatingIP(a *argonv1.FloatingIP) bool {
 	case w.Port == 0:
 		return w.hop("server %s, which answers the ping", w.server(to.GetAssignment().GetServerId()))
 	default:
-		return w.stop("floating IP %s does not forward %s: change its ports with `argon floating-ip set`", name, w.kind())
+		w.suggest(argonv1.RemedyAction_REMEDY_ACTION_UPDATE, "floating-ip", name, "ports")
+		return w.stop("floating IP %s does not forward %s", name, w.kind())
 	}
 	own, _ := record.FloatingIPBackend(w.To.Address, to)
 	for _, there := range w.attachments(to) {

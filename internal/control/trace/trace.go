@@ -48,6 +48,8 @@ type Path struct {
 	Hops []string
 	// Stopped is the reason why the packet is dropped, or "" if it is delivered.
 	Stopped string
+	// Remedy may help the packet to be delivered. It is nil if none applies.
+	Remedy *argonv1.Remedy
 }
 
 // Of returns the path that the packet would take now.
@@ -78,6 +80,11 @@ func (w *walk) hop(format string, args ...any) bool {
 func (w *walk) stop(format string, args ...any) bool {
 	w.path.Stopped = fmt.Sprintf(format, args...)
 	return false
+}
+
+// suggest records the remedy for the stop that follows.
+func (w *walk) suggest(action argonv1.RemedyAction, kind, name, argument string) {
+	w.path.Remedy = &argonv1.Remedy{Action: action, Kind: kind, Name: name, Argument: argument}
 }
 
 func (w *walk) begin() bool {

@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
 const (
@@ -119,7 +120,7 @@ func TestTrace(t *testing.T) {
 		{"web", "old", 80, web + "STOPPED machine old is on server s3, which is lost"},
 		{"web", "off", 80, web + "STOPPED machine off is not running"},
 		{"off", "web", 80, "STOPPED machine off is not running"},
-		{"web", "10.1.0.77", 80, web + "STOPPED no machine in network shop has the address 10.1.0.77: see `argon network show shop`"},
+		{"web", "10.1.0.77", 80, web + "STOPPED no machine in network shop has the address 10.1.0.77 [SHOW network shop]"},
 		{"web", "10.1.0.1", 53, web + "gateway of network shop, on s1"},
 		{"web", "10.1.0.1", 22, web + "STOPPED the gateway of network shop answers only DHCP, DNS and ping"},
 		// External destinations.
@@ -130,16 +131,16 @@ func TestTrace(t *testing.T) {
 		{"alone", "198.51.100.7", 0, "alone on s1 (no network); egress from s1 with source 203.0.113.1; 198.51.100.7 (external, not traced further)"},
 		{"probe", "198.51.100.7", 0, "STOPPED network lab is isolated and has no outbound access"},
 		// Other networks.
-		{"web", "probe", 80, "STOPPED web and probe share no network: connect them with `argon machine network add web lab`"},
+		{"web", "probe", 80, "STOPPED web and probe share no network [JOIN_NETWORK machine web lab]"},
 		{"web", "alone", 80, "STOPPED web and alone share no network: use published port 8080 on another server"},
-		{"web", "alone", 81, "STOPPED web and alone share no network: publish a port with `argon machine set alone --publish`"},
+		{"web", "alone", 81, "STOPPED web and alone share no network [PUBLISH_PORT machine alone]"},
 		{"web", "10.2.0.2", 80, "STOPPED 10.2.0.2 is in network lab, but web is not: there is no routing between networks"},
 		{"desk", "till", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; the external network, to bridge br0 of s2; till (mac-of-till) on s2"},
 		// Floating IPs.
 		{"web", "192.0.2.50", 80, web + "egress from s1 with source 192.0.2.1; floating IP at50, assigned to db; db (10.1.0.3, mac-of-db) on s2"},
 		{"desk", "192.0.2.51", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; external network; floating IP at51, assigned to db; db (10.1.0.3, mac-of-db) on s2"},
 		{"web", "192.0.2.51", 0, web + "egress from s1 with source 192.0.2.1; floating IP at51, assigned to db; server s2, which answers the ping"},
-		{"web", "192.0.2.51", 22, web + "egress from s1 with source 192.0.2.1; floating IP at51, assigned to db; STOPPED floating IP at51 does not forward TCP 22: change its ports with `argon floating-ip set`"},
+		{"web", "192.0.2.51", 22, web + "egress from s1 with source 192.0.2.1; floating IP at51, assigned to db; STOPPED floating IP at51 does not forward TCP 22 [UPDATE floating-ip at51 ports]"},
 		{"web", "192.0.2.52", 80, web + "egress from s1 with source 192.0.2.1; floating IP at52, assigned to off; STOPPED machine off is not running"},
 		{"db", "192.0.2.77", 80, db + "egress from s2 with floating IP 192.0.2.50 as source; 192.0.2.77 (external, not traced further)"},
 		{"db", "198.51.100.7", 80, db + "egress from s2 with source 203.0.113.1; 198.51.100.7 (external, not traced further)"},
@@ -192,7 +193,7 @@ func traced(t *testing.T, st *catalog.State, from, to string, port uint16) strin
 	}
 	way := Of(st, Query{From: st.Machines.Get(from), To: target, Port: port, Route: twoLinks})
 	if way.Stopped != "" {
-		way.Hops = append(way.Hops, "STOPPED "+way.Stopped)
+		way.Hops = append(way.Hops, "STOPPED "+describeStop(way))
 	}
 	return strings.Join(way.Hops, "; ")
 }
@@ -230,4 +231,12 @@ func TestFind(t *testing.T) {
 			t.Errorf("%s: %q, %v, want %q", text, got, ok, want)
 		}
 	}
+}
+
+// describeStop returns the reason for a drop, followed by its remedy.
+func describeStop(way Path) string {
+	if way.Remedy == nil {
+		return way.Stopped
+	}
+	return opstest.DescribeHint(record.Hint(way.Stopped, way.Remedy))
 }

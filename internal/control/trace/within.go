@@ -26,7 +26,11 @@ func (w *walk) within(p attachment) (found, continues bool) {
 			to = m
 		}
 		if to == nil {
-			return true, w.depart(p, a) && w.stop("no machine in network %s has the address %s: see `argon network show %s`", p.Name, a, p.Name)
+			if !w.depart(p, a) {
+				return true, false
+			}
+			w.suggest(argonv1.RemedyAction_REMEDY_ACTION_SHOW, "network", p.Name, "")
+			return true, w.stop("no machine in network %s has the address %s", p.Name, a)
 		}
 	}
 	if to == w.From {

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // Report holds the findings. It is empty for systems other than Linux.
@@ -45,23 +47,33 @@ var buses = []bus{
 
 // Advice returns one line for each problem that would break the machine's boot or networking with
 // its disks on the named bus. It also suggests hardware on which the machine boots unmodified.
-func (r Report) Advice(machine, busName string) (lines []string) {
+func (r Report) Advice(machine, busName string) (lines []*argonv1.Hint) {
 	boots := slices.DeleteFunc(slices.Clone(buses), func(b bus) bool { return len(r.obstacles(b)) > 0 })
 	isRequested := func(b bus) bool { return b.name == busName }
 	if i := slices.IndexFunc(buses, isRequested); i >= 0 && !slices.ContainsFunc(boots, isRequested) {
-		suggestion := "no supported hardware boots this guest unmodified: fix it on the original host or from a rescue CD"
-		if b := boots; len(b) > 0 {
-			suggestion = fmt.Sprintf("to boot it unmodified: argon machine set %s --hardware %s --disk-bus %s", machine, b[0].profile, b[0].name)
-			if b[0].name == "ide" {
-				suggestion += " --chipset pc"
-			}
+		for _, obstacle := range r.obstacles(buses[i]) {
+			lines = append(lines, &argonv1.Hint{Text: obstacle})
 		}
-		lines = append(r.obstacles(buses[i]), suggestion)
+		lines = append(lines, suggestHardware(machine, boots))
 	}
 	for _, c := range r.nics {
-		lines = append(lines, fmt.Sprintf("%s refers to NIC %s, which may have a different name here: check `ip link` on the console", c.file, c.name))
+		lines = append(lines, &argonv1.Hint{Text: fmt.Sprintf("%s refers to NIC %s, which may have a different name here: check `ip link` on the console", c.file, c.name)})
 	}
 	return lines
+}
+
+// suggestHardware suggests the first of the buses on which a machine boots.
+func suggestHardware(machine string, boots []bus) *argonv1.Hint {
+	if len(boots) == 0 {
+		return &argonv1.Hint{Text: "no supported hardware boots this guest unmodified: fix it on the original host or from a rescue CD"}
+	}
+	settings := "hardware=" + boots[0].profile + ",disk-bus=" + boots[0].name
+	if boots[0].name == "ide" {
+		settings += ",chipset=pc"
+	}
+	return &argonv1.Hint{Text: "the guest boots unmodified on other hardware", Remedies: []*argonv1.Remedy{
+		{Action: argonv1.RemedyAction_REMEDY_ACTION_CHANGE_HARDWARE, Kind: "machine", Name: machine, Argument: settings},
+	}}
 }
 
 func (r Report) obstacles(b bus) (lines []string) {

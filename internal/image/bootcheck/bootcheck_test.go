@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/sandbox/diskfs"
 )
 
@@ -53,6 +54,18 @@ func TestUnmountWithOtherNamespace(t *testing.T) {
 	_, _ = container.Process.Kill(), container.Wait()
 }
 
+// describe returns the text of each hint, followed by the name and argument of its remedies.
+func describe(hints []*argonv1.Hint) (lines []string) {
+	for _, h := range hints {
+		line := h.GetText()
+		for _, r := range h.GetRemedies() {
+			line += " " + r.GetName() + " " + r.GetArgument()
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
 func TestInspect(t *testing.T) {
 	needFUSE(t)
 	for _, c := range []struct {
@@ -61,8 +74,8 @@ func TestInspect(t *testing.T) {
 	}{
 		{"UUID=1 eth0 virtio_blk gzip", "virtio", nil},
 		{"UUID=1 eth0 ahci base64", "virtio", nil}, // an unreadable initramfs is not reported as lacking a driver
-		{"UUID=1 eno1 ahci xz", "virtio", []string{"Linux 4.19 nor", "set m --hardware modern", "interfaces refers to NIC eno1"}},
-		{"/dev/sda2 eth0 ata_piix cat", "virtio", []string{"driver", "fstab refers to /dev/sda2", "grub.cfg refers to /dev/sda2", "--disk-bus ide"}},
+		{"UUID=1 eno1 ahci xz", "virtio", []string{"Linux 4.19 nor", "m hardware=modern", "interfaces refers to NIC eno1"}},
+		{"/dev/sda2 eth0 ata_piix cat", "virtio", []string{"driver", "fstab refers to /dev/sda2", "grub.cfg refers to /dev/sda2", "disk-bus=ide"}},
 		{"/dev/sda2 eth0 ata_piix gzip", "ide", nil},
 		{"UUID=1 eth0 mptspi gzip", "sata", []string{"driver", "no supported hardware"}},
 	} {
@@ -76,7 +89,7 @@ func TestInspect(t *testing.T) {
 			t.Fatal(err)
 		}
 		r, err := Inspect(t.Context(), []*io.SectionReader{io.NewSectionReader(bytes.NewReader(disk), 0, int64(len(disk)))})
-		got := r.Advice("m", c.bus)
+		got := describe(r.Advice("m", c.bus))
 		if err != nil || len(got) != len(c.want) {
 			t.Fatalf("%s on %s: %q, %v", c.guest, c.bus, got, err)
 		}
@@ -95,7 +108,7 @@ func FuzzInspect(f *testing.F) {
 	f.Add("070701" + strings.Repeat("00000008", 13) + "ahci.ko\x00 vmlinuz-1 initrd-1")
 	f.Fuzz(func(t *testing.T, text string) {
 		d := dir{run: func(read func(io.Reader) error, _ ...string) error { return read(strings.NewReader(text)) }}
-		if advice := strings.Join(inspect([]dir{d}).Advice("m", "virtio"), ""); strings.ContainsAny(advice, "\x1b\r\n") {
+		if advice := strings.Join(describe(inspect([]dir{d}).Advice("m", "virtio")), ""); strings.ContainsAny(advice, "\x1b\r\n") {
 			t.Errorf("%q", advice)
 		}
 	})

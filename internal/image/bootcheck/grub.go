@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/sandbox"
 	"github.com/argon-cluster/argon/internal/host/sandbox/diskfs"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
@@ -31,10 +32,10 @@ var guestDevice = regexp.MustCompile(`\((?:loop\d|lvm/|md/)[\w,.+/-]*\)`)
 
 // Check returns Report.Advice for a machine whose disks are NBD exports. If the disks cannot be
 // inspected, the result is one line with the reason.
-func Check(ctx context.Context, machine, bus string, uris []string) []string {
+func Check(ctx context.Context, machine, bus string, uris []string) []*argonv1.Hint {
 	r, err := inspectExports(ctx, uris)
 	if err != nil {
-		return []string{fmt.Sprintf("boot check skipped: %v", err)}
+		return []*argonv1.Hint{{Text: fmt.Sprintf("boot check skipped: %v", err)}}
 	}
 	return r.Advice(machine, bus)
 }

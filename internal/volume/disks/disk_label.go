@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
@@ -61,7 +62,7 @@ func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk
 func (d *Disks) claim(disk *Disk) {
 	label, err := readLabel(disk.entry.Root)
 	if err == nil && !d.owns(label) {
-		disk.MarkMissing("another server has adopted the disk: use `argon disk add` to take it back, or `argon disk rm` to forget it")
+		disk.MarkMissing(record.DiskAdopted)
 		disk.entry.unmount()
 		return
 	}
@@ -95,7 +96,7 @@ func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 	}
 	label, err := readLabel(a.Root)
 	if err == nil && !d.owns(label) {
-		err = errors.New("another server has adopted the disk")
+		err = errors.New(record.DiskAdopted)
 	}
 	if err == nil {
 		err = d.saveEntry(a)

@@ -46,10 +46,10 @@ type Placement interface {
 
 // Monitor reports the health and availability of a volume.
 type Monitor interface {
-	// Health returns the volume's health and advice on what to do about it.
-	Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string)
+	// Health returns the volume's health and advice on what to do about it, which may be nil.
+	Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint)
 	// Warnings lists risks that Health does not report, for the cluster's status.
-	Warnings(st *catalog.State, v *argonv1.Volume) []string
+	Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint
 	// Created reports whether the creation of the volume has got as far as it can for now.
 	Created(st *catalog.State, v *argonv1.Volume) bool
 	// CreationWarnings lists what a new volume still lacks.

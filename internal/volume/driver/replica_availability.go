@@ -53,7 +53,7 @@ func (replicaStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
 	case len(set) == 0 && v.GetEpoch() == 0:
 		return fmt.Sprintf("volume %s is still being created", name)
 	case len(set) == 0:
-		return fmt.Sprintf("volume %s has no in-sync replica: see `argon volume show %s`", name, name)
+		return record.NoInSyncReplica(v)
 	case len(away) == len(set):
 		return fmt.Sprintf("volume %s is in sync only on %s, which is down: start that server", name, strings.Join(away, ", "))
 	}

@@ -26,7 +26,7 @@ const (
 )
 
 // Health implements Driver.
-func (replicaStore) Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string) {
+func (replicaStore) Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint) {
 	var set int
 	var good, away, bad, gone, behind, making []string
 	for _, r := range v.GetReplicas() {
@@ -57,61 +57,61 @@ func (replicaStore) Health(st *catalog.State, v *argonv1.Volume) (health argonv1
 	switch {
 	case v.GetRemoving():
 		return beingRemoved, removalAdvice(st, v)
-	case lostLocalVolumeAdvice(st, v) != "":
+	case lostLocalVolumeAdvice(st, v) != nil:
 		return unavailable, lostLocalVolumeAdvice(st, v)
 	case set == 0 && v.GetEpoch() == 0:
 		return beingCreated, creatingAdvice(st, v, making)
 	case set == 0:
-		return unavailable, fmt.Sprintf("no replica is in sync: if none can come back, `argon volume promote %s SERVER` trusts a stale one and loses the writes that it missed", name)
+		return unavailable, record.Hint("no replica is in sync", remedy(argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, "volume", name, "stale"))
 	case alive == 0 && len(bad) > 0:
-		return degraded, fmt.Sprintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
+		return degraded, record.Hintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
 	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
-		return unavailable, "in sync only on a server that was removed: add its disk to another server with `argon disk add`, or remove the volume"
+		return unavailable, record.Hint("in sync only on a server that was removed", remedy(argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK, "disk", "", "orphaned"))
 	case alive == 0:
-		return unavailable, fmt.Sprintf("in sync only on %s, which is down: start that server", strings.Join(away, ", "))
+		return unavailable, record.Hintf("in sync only on %s, which is down: start that server", strings.Join(away, ", "))
 	case alive >= wanted:
 		return healthy, cmp.Or(scrubAdvice(v), placeAdvice(st, v))
 	case len(bad) > 0 && len(behind)+len(making) == 0:
-		return degraded, fmt.Sprintf("repair the disk of %s, or add a server for a new replica", strings.Join(bad, ", "))
+		return degraded, record.Hintf("repair the disk of %s, or add a server for a new replica", strings.Join(bad, ", "))
 	case len(away) > 0:
-		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(away, ", "))
+		return degraded, record.Hintf("start server %s, or wait for a new replica elsewhere", strings.Join(away, ", "))
 	case len(behind)+len(making) > 0:
-		return degraded, fmt.Sprintf("being copied to %s: wait", strings.Join(slices.Concat(behind, making), ", "))
+		return degraded, record.Hintf("being copied to %s: wait", strings.Join(slices.Concat(behind, making), ", "))
 	case len(gone) > 0:
-		return degraded, fmt.Sprintf("start server %s, or wait for a new replica elsewhere", strings.Join(gone, ", "))
+		return degraded, record.Hintf("start server %s, or wait for a new replica elsewhere", strings.Join(gone, ", "))
 	}
-	return degraded, fmt.Sprintf("%d of %d replicas: add servers with free disk", set, wanted)
+	return degraded, record.Hintf("%d of %d replicas: add servers with free disk", set, wanted)
 }
 
-// lostLocalVolumeAdvice returns advice for a local volume whose server has been removed, or "" if
+// lostLocalVolumeAdvice returns advice for a local volume whose server has been removed, or nil if
 // the server still exists.
-func lostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) string {
+func lostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 	if Of(v).Replication || st.Servers.Has(Home(v)) {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("its server has left the cluster, and no other server has its data: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+	return record.Hint("its server has left the cluster, and no other server has its data", remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
 }
 
-func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) string {
+func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) *argonv1.Hint {
 	if id := v.GetBase().GetImageId(); id != "" && st.Images.Get(id) == nil {
-		return fmt.Sprintf("its image no longer exists: remove it with `argon volume rm %s`", v.GetMeta().GetName())
+		return record.Hint("its image no longer exists", remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
 	}
 	if len(making) == 0 {
-		return "no server has enough free space: add servers with free disk"
+		return record.Hint("no server has enough free space: add servers with free disk")
 	}
-	return "being created on " + strings.Join(making, ", ")
+	return record.Hint("being created on " + strings.Join(making, ", "))
 }
 
 // scrubAdvice reports mismatches that the last scrub could not resolve and that need an operator.
-func scrubAdvice(v *argonv1.Volume) string {
+func scrubAdvice(v *argonv1.Volume) *argonv1.Hint {
 	if n := v.GetScrub().GetUnresolved(); n > 0 {
-		return fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct: see `argon events --kind volume` for the locations, then check the data, roll the volume back, or delete the snapshot",
-			english.Plural(int(n), "region", ""))
+		return record.Hint(fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct", english.Plural(int(n), "region", "")),
+			remedy(argonv1.RemedyAction_REMEDY_ACTION_LIST_EVENTS, "volume", v.GetMeta().GetName(), "scrub"))
 	}
-	return ""
+	return nil
 }
 
-func removalAdvice(st *catalog.State, v *argonv1.Volume) string {
+func removalAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 	var wait []string
 	for _, r := range v.GetReplicas() {
 		if !alive(st, r.GetServerId()) {
@@ -119,9 +119,10 @@ func removalAdvice(st *catalog.State, v *argonv1.Volume) string {
 		}
 	}
 	if len(wait) == 0 {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("removal completes once %s is back, or is removed with `argon server rm`", strings.Join(wait, ", "))
+	return record.Hint(fmt.Sprintf("removal completes once %s is back or is removed", strings.Join(wait, ", ")),
+		remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE, "server", wait[0], ""))
 }
 
 func onlyServer(v *argonv1.Volume) string {
@@ -132,11 +133,11 @@ func onlyServer(v *argonv1.Volume) string {
 }
 
 // Warnings implements Driver.
-func (s replicaStore) Warnings(st *catalog.State, v *argonv1.Volume) []string {
-	var w []string
+func (s replicaStore) Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint {
+	var w []*argonv1.Hint
 	if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && s.Capabilities().Replication {
 		if health, _ := s.Health(st, v); health != degraded && health != unavailable {
-			w = append(w, fmt.Sprintf("volume %s has one replica: it is lost with server %s if that server fails", v.GetMeta().GetName(), serverName(st, onlyServer(v))))
+			w = append(w, record.Hintf("volume %s has one replica: it is lost with server %s if that server fails", v.GetMeta().GetName(), serverName(st, onlyServer(v))))
 		}
 	}
 	return append(w, placeWarnings(st, v)...)
@@ -152,8 +153,8 @@ func (replicaStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []str
 				name, serverName(st, r.GetServerId()), cmp.Or(r.GetReason(), "in progress")))
 		}
 	}
-	if advice := lostLocalVolumeAdvice(st, v); advice != "" {
-		w = append(w, fmt.Sprintf("volume %s: %s", name, advice))
+	if advice := lostLocalVolumeAdvice(st, v); advice != nil {
+		w = append(w, fmt.Sprintf("volume %s: %s", name, advice.GetText()))
 	} else if have, want := len(v.GetReplicas()), int(v.GetDesiredReplicas()); have < want {
 		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the rest will be created when servers with enough free space join", name, have, want))
 	}
@@ -161,21 +162,24 @@ func (replicaStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []str
 }
 
 // CloneBlocker describes a replica that must move but cannot, because clones on the same disk are
-// based on it. It returns "" if there is no such replica.
-func CloneBlocker(st *catalog.State, v *argonv1.Volume) string {
+// based on it. It returns nil if there is no such replica.
+func CloneBlocker(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 	for _, r := range v.GetReplicas() {
 		if clones := lineage.HeldBy(st, v, r); len(clones) > 0 {
-			return fmt.Sprintf("replica %d cannot leave disk %s of server %s because %s based on it there: move the clones first with `argon volume set`, or `argon volume flatten` them",
+			text := fmt.Sprintf("replica %d cannot leave disk %s of server %s because %s based on it there",
 				r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()), lineage.DescribeClones(clones))
+			return record.Hint(text,
+				remedy(argonv1.RemedyAction_REMEDY_ACTION_UPDATE, "volume", "", "storage"),
+				remedy(argonv1.RemedyAction_REMEDY_ACTION_FLATTEN, "volume", "", "clones"))
 		}
 	}
-	return ""
+	return nil
 }
 
-// placeAdvice describes a replica that violates its volume's storage requirements, or returns "" if
+// placeAdvice describes a replica that violates its volume's storage requirements, or returns nil if
 // there is none.
-func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
-	if why := CloneBlocker(st, v); why != "" {
+func placeAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
+	if why := CloneBlocker(st, v); why != nil {
 		return why
 	}
 	for _, r := range record.InSyncSet(v) {
@@ -183,25 +187,29 @@ func placeAdvice(st *catalog.State, v *argonv1.Volume) string {
 			return describePendingMove(st, r)
 		}
 	}
-	return ""
+	return nil
 }
 
-func describePendingMove(st *catalog.State, r *argonv1.Replica) string {
-	return fmt.Sprintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
+func describePendingMove(st *catalog.State, r *argonv1.Replica) *argonv1.Hint {
+	return record.Hintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
 }
 
 // placeWarnings warns about a replica on a server that lacks the required labels, and about a
 // replica that cannot move until the operator moves or flattens its clones. Other pending moves
 // need no warning.
-func placeWarnings(st *catalog.State, v *argonv1.Volume) []string {
+func placeWarnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint {
 	why := CloneBlocker(st, v)
 	for _, r := range v.GetReplicas() {
-		if s := st.Servers.Get(r.GetServerId()); why == "" && s != nil && !record.BeingRemoved(r) && !record.MayHold(s, v.GetStorage()) {
+		if s := st.Servers.Get(r.GetServerId()); why == nil && s != nil && !record.BeingRemoved(r) && !record.MayHold(s, v.GetStorage()) {
 			why = describePendingMove(st, r)
 		}
 	}
-	if why == "" {
+	if why == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("volume %s is misplaced: %s", v.GetMeta().GetName(), why)}
+	return []*argonv1.Hint{record.PrefixHint(fmt.Sprintf("volume %s is misplaced: ", v.GetMeta().GetName()), why)}
+}
+
+func remedy(action argonv1.RemedyAction, kind, name, argument string) *argonv1.Remedy {
+	return &argonv1.Remedy{Action: action, Kind: kind, Name: name, Argument: argument}
 }

@@ -40,7 +40,7 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 	case out == wire.OK:
 	case out == wire.Damaged:
 		o.damaged |= p.bit
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; not copying from it: run `argon volume scrub`", p.id, err)
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; not copying from it: scrub the volume", p.id, err)
 		if c.assignReader(o); o.reader != nil {
 			return
 		}

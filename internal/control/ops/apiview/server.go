@@ -93,14 +93,14 @@ func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView)
 // diskFullWarningDays is how many days in advance a disk that is filling up triggers a warning.
 const diskFullWarningDays = 14
 
-func diskWarnings(st *catalog.State, s *argonv1.Server) (w []string) {
+func diskWarnings(st *catalog.State, s *argonv1.Server) (w []*argonv1.Hint) {
 	for _, d := range s.GetDisks() {
 		which := record.DescribeDisk(d) + " on server " + s.GetMeta().GetName()
 		switch days, grows := record.DaysLeft(record.DiskUsage(st.Usage.Get(s.GetMeta().GetId()), record.DiskName(d))); {
 		case !record.DiskHealthy(d):
-			w = append(w, which+" is not used: "+d.GetProblem())
+			w = append(w, record.PrefixHint(which+" is not used: ", diskProblem(d)))
 		case grows && days < diskFullWarningDays:
-			w = append(w, fmt.Sprintf("%s will be full within %s at the current rate: see `argon disk ls`", which, english.Plural(int(days)+1, "day", "")))
+			w = append(w, record.Hint(fmt.Sprintf("%s will be full within %s at the current rate", which, english.Plural(int(days)+1, "day", "")), ops.Remedy(ops.ActionList, "disk", "")))
 		}
 	}
 	return w
@@ -118,7 +118,7 @@ func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 	}
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		if ops.IsConnected(st, v) && v.GetAttachment().GetServerId() == id && !drain.GetAllowDowntime() {
-			waits = append(waits, fmt.Sprintf("volume %s is in use on this server by `argon volume connect`, an export or an import", v.GetMeta().GetName()))
+			waits = append(waits, fmt.Sprintf("volume %s is in use on this server by an NBD client, an export or an import", v.GetMeta().GetName()))
 		}
 	}
 	return waits
@@ -126,31 +126,31 @@ func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 
 // DrainBlockers lists what a drain is still waiting for. When the list is empty, the server can be
 // powered off.
-func DrainBlockers(st *catalog.State, s *argonv1.Server) []string {
+func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 	if s.GetDrain() == nil {
 		return nil
 	}
 	id := s.GetMeta().GetId()
-	var left []string
+	var left []*argonv1.Hint
 	ledger := placement.NewLedger(st)
 	for _, m := range ops.SortByName(st.MachinesOn(id)) {
 		if m.GetAssignment().GetServerId() == id {
-			left = append(left, fmt.Sprintf("machine %s %s", m.GetMeta().GetName(), machineWaits(ledger, s, m)))
+			left = append(left, record.Hintf("machine %s %s", m.GetMeta().GetName(), machineWaits(ledger, s, m)))
 		}
 	}
-	left = append(left, shutdownWaits(st, s)...)
+	left = append(left, ops.PlainHints(shutdownWaits(st, s))...)
 	if !s.GetDrain().GetEvacuate() {
 		return left
 	}
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		for _, r := range v.GetReplicas() {
 			if r.GetServerId() == id {
-				left = append(left, fmt.Sprintf("replica of volume %s %s", v.GetMeta().GetName(), replicaWaits(st, v, r)))
+				left = append(left, record.PrefixHint(fmt.Sprintf("replica of volume %s ", v.GetMeta().GetName()), replicaWaits(st, v, r)))
 			}
 		}
 	}
 	for _, i := range ops.SortByName(st.ImagesOn(id)) {
-		left = append(left, fmt.Sprintf("copy of image %s", i.GetMeta().GetName()))
+		left = append(left, record.Hintf("copy of image %s", i.GetMeta().GetName()))
 	}
 	return left
 }
@@ -172,9 +172,9 @@ func machineWaits(l *placement.Ledger, s *argonv1.Server, m *argonv1.Machine) st
 }
 
 // replicaWaits describes why a replica has not yet left its server.
-func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
+func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *argonv1.Hint {
 	if record.BeingRemoved(r) {
-		return "is being deleted"
+		return record.Hint("is being deleted")
 	}
 	good := 0
 	var copying []string
@@ -189,11 +189,11 @@ func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) stri
 	}
 	switch {
 	case good >= int(v.GetDesiredReplicas()):
-		return "is about to be removed"
+		return record.Hint("is about to be removed")
 	case len(copying) > 0:
-		return "is waiting for the new replica on " + strings.Join(copying, ", ")
+		return record.Hint("is waiting for the new replica on " + strings.Join(copying, ", "))
 	}
-	return "is waiting for a server with capacity for a replacement; to shrink the cluster, lower its replica count with `argon volume set --replicas`"
+	return record.Hint("is waiting for a server with capacity for a replacement", ops.RemedyWith(ops.ActionUpdate, "volume", v.GetMeta().GetName(), "fewer-replicas"))
 }
 
 // RemovalRisks lists the consequences of forcibly removing a server.

@@ -21,8 +21,9 @@ func TestMisplacedVolumeWarning(t *testing.T) {
 	db.Storage, db.Snapshots = onlyOn("room", "1"), []*argonv1.Snapshot{{Id: 1}}
 	says := func(want string) {
 		t.Helper()
-		_, advice := VolumeHealth(st.Relink(), db)
-		if w := Warnings(st.Relink()); len(w) != 1 || w[0] != "volume db is misplaced: "+advice || !strings.Contains(advice, want) {
+		_, hint := VolumeHealth(st.Relink(), db)
+		advice := opstest.DescribeHint(hint)
+		if w := opstest.DescribeHints(Warnings(st.Relink())); len(w) != 1 || w[0] != "volume db is misplaced: "+advice || !strings.Contains(advice, want) {
 			t.Errorf("advice = %q, warnings = %q; want %q", advice, w, want)
 		}
 	}

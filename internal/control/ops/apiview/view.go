@@ -46,7 +46,11 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 		v.Replicas++
 	}
 	v.Disks = diskViews(st, s)
-	v.Draining = DrainBlockers(st, s)
+	blockers := DrainBlockers(st, s)
+	v.Draining, v.Hints = ops.Texts(blockers), ops.Actionable(blockers...)
+	for _, d := range s.GetDisks() {
+		v.Hints = append(v.Hints, ops.Actionable(diskProblem(d))...)
+	}
 	for _, risk := range placement.ShutdownRisks(st, id) {
 		v.ShutdownRisks = append(v.ShutdownRisks, risk.Text)
 	}
@@ -55,7 +59,7 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 }
 
 func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
-	v := &argonv1.MachineView{Machine: WithoutSecrets(m)}
+	v := &argonv1.MachineView{Machine: WithoutSecrets(m), Hints: ops.Actionable(statusReason(st, m))}
 	if m.GetAssignment().GetServerId() != "" {
 		v.ServerName = ops.ServerName(st, m.GetAssignment().GetServerId())
 		for _, w := range st.Usage.Get(m.GetAssignment().GetServerId()).GetWorkloads() {
@@ -109,7 +113,7 @@ func pendingHotplug(st *catalog.State, m *argonv1.Machine) []string {
 func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
 	health, advice := VolumeHealth(st, v)
 	view := &argonv1.VolumeView{
-		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice,
+		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice.GetText(), Hints: ops.Actionable(advice),
 		Activity: activity(st, v), Base: baseName(st, v.GetBase()), Clones: ops.NamesOf(lineage.Clones(st, v.GetMeta().GetId(), 0)),
 	}
 	for _, r := range v.GetReplicas() {
@@ -121,7 +125,7 @@ func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
 }
 
 // VolumeHealth returns a volume's health and advice on what to do about it, as its store reports them.
-func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice string) {
+func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint) {
 	return driver.For(v).Health(st, v)
 }
 
@@ -141,7 +145,7 @@ func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 // processorWarnings warns about servers whose CPUs are below the configured CPU level. If no level
 // is configured, it warns about servers with older CPUs than the others, because they lower the
 // level for all machines.
-func processorWarnings(st *catalog.State) []string {
+func processorWarnings(st *catalog.State) []*argonv1.Hint {
 	set, newest := record.ConfiguredCPULevel(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	hosts := slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
 		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || record.LacksRole(s, record.RoleCompute)
@@ -157,7 +161,8 @@ func processorWarnings(st *catalog.State) []string {
 	}
 	if set != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		if older := below(set); older != "" {
-			return []string{fmt.Sprintf("machines cannot boot on server %s, whose CPUs are below level %s: `argon cluster set --cpu auto` selects the level common to all servers", older, record.FormatEnum(set))}
+			return []*argonv1.Hint{record.Hint(fmt.Sprintf("machines cannot boot on server %s, whose CPUs are below level %s", older, record.FormatEnum(set)),
+				ops.RemedyWith(ops.ActionSetCPULevel, "cluster", "", "auto"))}
 		}
 		return nil
 	}
@@ -168,13 +173,14 @@ func processorWarnings(st *catalog.State) []string {
 	if older == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("machines are limited to CPU level %s because server %s has older CPUs than the others: `argon cluster set --cpu %s` raises the level and excludes that server",
-		record.FormatEnum(record.EffectiveCPULevel(nil, slices.Values(hosts))), older, record.FormatEnum(newest))}
+	text := fmt.Sprintf("machines are limited to CPU level %s because server %s has older CPUs than the others",
+		record.FormatEnum(record.EffectiveCPULevel(nil, slices.Values(hosts))), older)
+	return []*argonv1.Hint{record.Hint(text, ops.RemedyWith(ops.ActionSetCPULevel, "cluster", "", record.FormatEnum(newest)))}
 }
 
 // Warnings lists the conditions that would keep the cluster from surviving the loss of any one
 // server.
-func Warnings(st *catalog.State) []string {
+func Warnings(st *catalog.State) []*argonv1.Hint {
 	w := damagedWarnings(st)
 	var voters, down, lacks []string
 	hosts := 0
@@ -194,35 +200,35 @@ func Warnings(st *catalog.State) []string {
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		w = append(w, diskWarnings(st, s)...)
 		if why := s.GetDirectoryProblem(); why != "" {
-			w = append(w, fmt.Sprintf("on server %s %s: the catalog is using its reserved space: free some space there", s.GetMeta().GetName(), why))
+			w = append(w, record.Hintf("on server %s %s: the catalog is using its reserved space: free some space there", s.GetMeta().GetName(), why))
 		}
 	}
 	w = append(w, processorWarnings(st)...)
 	if len(down) > 0 {
-		w = append(w, fmt.Sprintf("server %s is down: start it, or `argon server rm --force` it if it is permanently lost", strings.Join(down, ", ")))
+		w = append(w, record.Hint(fmt.Sprintf("server %s is down", strings.Join(down, ", ")), ops.Remedy(ops.ActionRemoveLost, "server", "")))
 	}
 	switch {
 	case st.Servers.Len() < 3 && len(voters) > 0:
-		w = append(w, fmt.Sprintf("the loss of server %s stops the cluster until it returns: add a third server or witness", strings.Join(voters, " or ")))
+		w = append(w, record.Hintf("the loss of server %s stops the cluster until it returns: add a third server or witness", strings.Join(voters, " or ")))
 	case len(voters) < 3:
-		w = append(w, fmt.Sprintf("only %d of %d servers are voters so far: until there are three, the loss of %s stops the cluster", len(voters), st.Servers.Len(), strings.Join(voters, " or ")))
+		w = append(w, record.Hintf("only %d of %d servers are voters so far: until there are three, the loss of %s stops the cluster", len(voters), st.Servers.Len(), strings.Join(voters, " or ")))
 	}
 	if hosts == 1 {
-		w = append(w, "only one server can run machines: they cannot fail over if it is lost")
+		w = append(w, record.Hint("only one server can run machines: they cannot fail over if it is lost"))
 	}
 	for _, v := range ops.SortedRecords(&st.Volumes) {
 		store := driver.For(v)
 		if health, advice := store.Health(st, v); health == degraded || health == unavailable {
-			w = append(w, fmt.Sprintf("volume %s is %s: %s", v.GetMeta().GetName(), record.FormatEnum(health), advice))
+			w = append(w, record.PrefixHint(fmt.Sprintf("volume %s is %s: ", v.GetMeta().GetName(), record.FormatEnum(health)), advice))
 		}
 		w = append(w, store.Warnings(st, v)...)
 	}
 	for _, m := range ops.SortedRecords(&st.Machines) {
 		for _, c := range closedPorts(st, m) {
-			w = append(w, fmt.Sprintf("machine %s is unreachable at %s", m.GetMeta().GetName(), c))
+			w = append(w, record.Hintf("machine %s is unreachable at %s", m.GetMeta().GetName(), c))
 		}
 	}
-	return append(w, lacks...)
+	return append(w, ops.PlainHints(lacks)...)
 }
 
 // missingFeatureWarnings lists the features that machines would lack on a server.

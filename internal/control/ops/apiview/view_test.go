@@ -33,22 +33,23 @@ func TestVolumeHealth(t *testing.T) {
 		"healthy":                   {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, healthy, ""},
 		"creating":                  {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", creating)}}, beingCreated, "created on a"},
 		"nowhere":                   {[]string{"a"}, &argonv1.Volume{}, beingCreated, "add servers"},
-		"local without a replica":   {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "argon volume rm"},
-		"local on a removed server": {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon volume rm"},
+		"local without a replica":   {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "[REMOVE_LOST volume"},
+		"local on a removed server": {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "[REMOVE_LOST volume"},
 		"image gone":                {[]string{"a"}, &argonv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingCreated, "image no longer exists"},
 		"one server down":           {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", opstest.InSync)}}, degraded, "start server b"},
 		"resyncing":                 {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "copied to b"},
 		"out of sync and down":      {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("b", outOfSync)}}, degraded, "start server b"},
 		"too few replicas":          {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync)}}, degraded, "add servers"},
 		"all in-sync replicas down": {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("a", opstest.InSync), replica("c", outOfSync)}}, unavailable, "start that server"},
-		"server removed":            {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "argon disk add"},
-		"none in sync":              {[]string{"c"}, &argonv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "promote"},
+		"server removed":            {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("x", opstest.InSync)}}, unavailable, "[ADD_DISK disk orphaned]"},
+		"none in sync":              {[]string{"c"}, &argonv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "[PROMOTE volume v stale]"},
 		"removing":                  {[]string{"a"}, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, ""},
 		"removing, waiting":         {nil, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.volume.Meta, c.volume.DesiredReplicas = &argonv1.Meta{Name: "v"}, 2
-			health, advice := VolumeHealth(opstest.NewState(c.alive...), c.volume)
+			health, hint := VolumeHealth(opstest.NewState(c.alive...), c.volume)
+			advice := opstest.DescribeHint(hint)
 			if health != c.health || !strings.Contains(advice, c.contains) || (c.contains == "") != (advice == "") {
 				t.Errorf("got %v, %q, want %v, %q", health, advice, c.health, c.contains)
 			}
@@ -94,7 +95,7 @@ func TestWarnings(t *testing.T) {
 		"one replica":                {single, []string{"lost with server b"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := Warnings(c.st)
+			got := opstest.DescribeHints(Warnings(c.st))
 			if len(got) != len(c.want) {
 				t.Fatalf("got %q", got)
 			}
@@ -118,7 +119,7 @@ func TestProcessorWarnings(t *testing.T) {
 		want string
 	}{
 		"same level":               {c: v3},
-		"older server":             {c: v2, want: "CPU level v2 because server c has older CPUs than the others: `argon cluster set --cpu v3`"},
+		"older server":             {c: v2, want: "CPU level v2 because server c has older CPUs than the others [SET_CPU_LEVEL cluster v3]"},
 		"newer server":             {c: v4, want: "CPU level v3 because server a, b has"},
 		"older non-compute server": {c: v2, idle: true},
 		"newer non-compute server": {c: v4, idle: true},
@@ -135,7 +136,7 @@ func TestProcessorWarnings(t *testing.T) {
 		}
 		st.Servers.Get("c").CpuLevel = c.c
 		record.SetRole(st.Servers.Get("c"), record.RoleCompute, !c.idle)
-		if got := strings.Join(Warnings(st), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+		if got := strings.Join(opstest.DescribeHints(Warnings(st)), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
 )
@@ -51,9 +52,7 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 	automatic, requested := balance.NewHolds(st, now), balance.NewHolds(withRebalanceRequested(st, now), now)
 	first := balance.Options{Replicas: true, Stays: automatic.Reason}
 	if !balance.Enabled(st) {
-		first = balance.Options{Stays: func(*argonv1.Machine) string {
-			return "automatic rebalancing is disabled: see `argon cluster set --balance`"
-		}}
+		first = balance.Options{Stays: func(*argonv1.Machine) string { return skipDisabled }}
 	}
 	moves, scores := balance.Forecast(ledger, maxListedMoves, first, balance.Options{Replicas: true, Stays: requested.Reason}, balance.Options{})
 	proposed := !balance.Enabled(st) // whether the remaining moves are only proposals: rebalancing is off, or an earlier machine move was skipped
@@ -66,8 +65,9 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 			if move.GetSkipReason() != "" {
 				proposed = true
 			} else if proposed {
-				move.SkipReason = "proposed only: see `argon balance run`"
+				move.SkipReason = skipProposed
 			}
+			move.Hints = ops.Actionable(skipHint(move.GetSkipReason()))
 			res.Moves = append(res.Moves, move)
 		}
 	}
@@ -76,6 +76,25 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 		res.RemainingTime = durationpb.New(left)
 	}
 	return res, nil
+}
+
+// These are reasons to skip a move, in addition to those of [balance.HoldReason].
+const (
+	skipDisabled = "automatic rebalancing is disabled"
+	skipProposed = "proposed only"
+)
+
+// skipHint returns the reason to skip a move with its remedy, or nil if it has none.
+func skipHint(reason string) *argonv1.Hint {
+	switch reason {
+	case skipDisabled:
+		return record.Hint(reason, ops.RemedyWith(ops.ActionUpdate, "cluster", "", "balance"))
+	case balance.HoldProposed:
+		return record.Hint(reason, ops.RemedyWith(ops.ActionUpdate, "cluster", "", "balance-auto"))
+	case skipProposed:
+		return record.Hint(reason, ops.Remedy(ops.ActionRebalance, "cluster", ""))
+	}
+	return nil
 }
 
 // withRebalanceRequested returns a copy of st in which a one-time rebalance has been requested.

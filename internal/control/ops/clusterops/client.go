@@ -99,19 +99,19 @@ func CertificateWarnings(st *catalog.State, now time.Time) []string {
 	return w
 }
 
-func caRotationBlockers(st *catalog.State, now time.Time) []string {
+func caRotationBlockers(st *catalog.State, now time.Time) []*argonv1.Hint {
 	return record.CARotationBlockers(st.Cluster, ops.SortedRecords(&st.Servers), slices.Collect(st.Clients.Values()), now)
 }
 
 // caWarnings returns a warning that names the first blocker of a CA rotation, if any.
-func caWarnings(st *catalog.State, now time.Time) []string {
+func caWarnings(st *catalog.State, now time.Time) []*argonv1.Hint {
 	waits := caRotationBlockers(st, now)
 	if len(waits) == 0 {
 		return nil
 	}
-	more := ""
-	if len(waits) > 1 {
-		more = fmt.Sprintf("; and %d more: see `argon cluster show`", len(waits)-1)
+	warning := record.PrefixHint("CA rotation is blocked: ", waits[0])
+	if more := len(waits) - 1; more > 0 {
+		warning = record.Hint(fmt.Sprintf("%s; and %d more", warning.GetText(), more), ops.RemedyWith(ops.ActionShow, "cluster", "", "settings"))
 	}
-	return []string{"CA rotation is blocked: " + waits[0] + more}
+	return []*argonv1.Hint{warning}
 }

@@ -202,12 +202,13 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	if res.Catalog != nil {
 		res.Catalog.Full = st.Full
 	}
-	res.CaRotationBlockers = caRotationBlockers(st, now)
-	res.Warnings = allWarnings(st, res.Catalog, now)
+	blockers, warnings := caRotationBlockers(st, now), allWarnings(st, res.Catalog, now)
+	res.CaRotationBlockers, res.Warnings = ops.Texts(blockers), ops.Texts(warnings)
+	res.Hints = ops.Actionable(slices.Concat(blockers, warnings)...)
 }
 
-func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) []string {
-	return slices.Concat(apiview.CatalogWarnings(load), apiview.Warnings(st), CertificateWarnings(st, now), caWarnings(st, now))
+func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) []*argonv1.Hint {
+	return slices.Concat(ops.PlainHints(apiview.CatalogWarnings(load)), apiview.Warnings(st), ops.PlainHints(CertificateWarnings(st, now)), caWarnings(st, now))
 }
 
 // Warnings returns the same warnings as Status, based on this server's view of the catalog.
@@ -219,7 +220,7 @@ func Warnings(ctx context.Context, p *ops.Parts) []string {
 	if load != nil {
 		load.Full = st.Full
 	}
-	return allWarnings(st, load, p.Now())
+	return ops.Texts(allWarnings(st, load, p.Now()))
 }
 
 // SetCluster updates the settings in the request's update mask or, without a mask, the populated

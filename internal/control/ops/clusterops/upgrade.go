@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // CheckUpgrade reports whether the next server can be upgraded now.
@@ -18,25 +19,25 @@ func (s Bootstrap) CheckUpgrade(ctx context.Context, _ *argonv1.CheckUpgradeRequ
 		return nil, err
 	}
 	reasons := upgradeBlockers(status)
-	return &argonv1.CheckUpgradeResponse{Ready: len(reasons) == 0, Reasons: reasons, Order: upgradeOrder(status)}, nil
+	return &argonv1.CheckUpgradeResponse{Ready: len(reasons) == 0, Reasons: ops.Texts(reasons), Hints: ops.Actionable(reasons...), Order: upgradeOrder(status)}, nil
 }
 
 // upgradeBlockers returns the reasons not to restart another server now.
-func upgradeBlockers(s *argonv1.StatusResponse) []string {
-	var why []string
+func upgradeBlockers(s *argonv1.StatusResponse) []*argonv1.Hint {
+	var why []*argonv1.Hint
 	if s.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY {
-		why = append(why, cmp.Or(s.GetDetail(), "this server is "+record.FormatEnum(s.GetState())))
+		why = append(why, record.Hint(cmp.Or(s.GetDetail(), "this server is "+record.FormatEnum(s.GetState()))))
 	}
 	for _, v := range s.GetServers() {
 		if !v.GetAlive() {
-			why = append(why, fmt.Sprintf("server %s is down", v.GetServer().GetMeta().GetName()))
+			why = append(why, record.Hintf("server %s is down", v.GetServer().GetMeta().GetName()))
 		}
 	}
 	if n := s.GetVolumesDegraded(); n > 0 {
-		why = append(why, fmt.Sprintf("%d of %s not healthy: see `argon volume ls`", n, english.Plural(int(s.GetVolumesTotal()), "volume", "")))
+		why = append(why, record.Hint(fmt.Sprintf("%d of %s not healthy", n, english.Plural(int(s.GetVolumesTotal()), "volume", "")), ops.Remedy(ops.ActionList, "volume", "")))
 	}
 	if s.GetLeaderId() == "" {
-		why = append(why, "the cluster has no leader")
+		why = append(why, record.Hint("the cluster has no leader"))
 	}
 	return why
 }

@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 func TestUpgradeCheck(t *testing.T) {
@@ -35,7 +36,7 @@ func TestUpgradeCheck(t *testing.T) {
 	} {
 		s := fine()
 		change(s)
-		if why := upgradeBlockers(s); len(why) != 1 || !strings.Contains(why[0], wantText) {
+		if why := ops.Texts(upgradeBlockers(s)); len(why) != 1 || !strings.Contains(why[0], wantText) {
 			t.Errorf("upgradeBlockers = %q, want one containing %q", why, wantText)
 		}
 	}

@@ -58,7 +58,7 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 		return err
 	}
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(), req.GetName(), "machine-imported", "imported from disk files")
-	return stream.Send(&argonv1.ImportMachineResponse{Phase: "done", Machine: view, Warnings: warnings})
+	return stream.Send(&argonv1.ImportMachineResponse{Phase: "done", Machine: view, Warnings: ops.Texts(warnings), Hints: ops.Actionable(warnings...)})
 }
 
 // checkImport validates an import request in advance, so that a bad request fails before the files
@@ -187,14 +187,14 @@ func (r *filesReader) Read(p []byte) (int, error) {
 }
 
 // createImportedMachine creates and fills the volumes, and then creates the machine.
-func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.CreateMachineRequest, given []*image.Received, report func(image.Progress)) (*argonv1.MachineView, []string, error) {
+func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *argonv1.CreateMachineRequest, given []*image.Received, report func(image.Progress)) (*argonv1.MachineView, []*argonv1.Hint, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	warnings := networkops.ClearDuplicateMACs(st, req.GetSpec().GetNetworks())
+	warnings := ops.PlainHints(networkops.ClearDuplicateMACs(st, req.GetSpec().GetNetworks()))
 	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
-		warnings = append(warnings, given[0].Notes...)
+		warnings = append(warnings, ops.PlainHints(given[0].Notes)...)
 	}
 	names, err := createVolumes(ctx, p, req, given)
 	if err == nil {
@@ -211,7 +211,7 @@ func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *a
 		req.Spec.VolumeIds, req.Replicas = names, 0
 		var res *argonv1.CreateMachineResponse
 		if res, err = s.createMachine(ctx, req, true); err == nil {
-			return res.GetMachine(), append(warnings, res.GetWarnings()...), nil
+			return res.GetMachine(), append(warnings, ops.PlainHints(res.GetWarnings())...), nil
 		}
 	}
 	return nil, nil, errors.Join(err, dropVolumes(context.WithoutCancel(ctx), p, names))

@@ -114,14 +114,15 @@ func (s Machines) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReque
 	if now := st.Machines.Get(made.GetMeta().GetId()); now != nil {
 		made = now
 	}
+	ports := record.Hint("no ports are published for it", ops.Remedy(ops.ActionPublishPort, "machine", name))
 	notes := []string{
 		fmt.Sprintf("its disks have the same contents as those of %s, including the hostname, machine ID, SSH host keys and static addresses", source),
-		"no ports are published for it: argon machine set " + name + " --publish",
+		ports.GetText(),
 	}
 	if req.GetLinked() {
 		notes = append(notes, fmt.Sprintf("its disks depend on snapshot %s of the disks of %s, which is kept for as long as they do", snapshot, source))
 	}
-	return &argonv1.CopyMachineResponse{Machine: apiview.Machine(st, made), Notes: notes}, nil
+	return &argonv1.CopyMachineResponse{Machine: apiview.Machine(st, made), Notes: notes, Hints: ops.Actionable(ports)}, nil
 }
 
 // planCopy plans a copy of a machine whose disks are clones of a snapshot of the source's disks.

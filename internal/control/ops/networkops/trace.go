@@ -6,6 +6,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/trace"
 )
@@ -32,7 +33,11 @@ func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkReq
 		From: from, To: to, Port: uint16(req.GetPort()), UDP: req.GetUdp(),
 		Route: func(to netip.Addr) trace.Route { return s.route(ctx, on, to) },
 	})
-	return &argonv1.TraceNetworkResponse{Hops: way.Hops, DropReason: way.Stopped}, nil
+	res := &argonv1.TraceNetworkResponse{Hops: way.Hops, DropReason: way.Stopped}
+	if way.Remedy != nil {
+		res.Hints = append(res.Hints, record.Hint(way.Stopped, way.Remedy))
+	}
+	return res, nil
 }
 
 // routeTimeout bounds a route lookup on another server.

@@ -44,12 +44,17 @@ func WantError(t *testing.T, err error, code connect.Code, substring string) {
 // Describe returns the text of an operation's or a client's error, followed by each remedy in the
 // form " [ACTION kind name argument]", without the empty fields.
 func Describe(err error) string {
-	text := fmt.Sprint(err)
 	remedies := ops.RemediesOf(err)
 	if detail := client.DetailOf(err); detail != nil {
 		remedies = detail.GetRemedies()
 	}
-	for _, r := range remedies {
+	return DescribeHint(record.Hint(fmt.Sprint(err), remedies...))
+}
+
+// DescribeHint is like [Describe], for a hint.
+func DescribeHint(h *argonv1.Hint) string {
+	text := h.GetText()
+	for _, r := range h.GetRemedies() {
 		action := strings.TrimPrefix(r.GetAction().String(), "REMEDY_ACTION_")
 		text += " [" + strings.Join(strings.Fields(action+" "+r.GetKind()+" "+r.GetName()+" "+r.GetArgument()), " ") + "]"
 	}
@@ -103,4 +108,12 @@ func NewState(alive ...string) *catalog.State {
 		st.Leases.Put(id, &argonv1.Lease{})
 	}
 	return st
+}
+
+// DescribeHints applies [DescribeHint] to each hint.
+func DescribeHints(hints []*argonv1.Hint) (lines []string) {
+	for _, h := range hints {
+		lines = append(lines, DescribeHint(h))
+	}
+	return lines
 }

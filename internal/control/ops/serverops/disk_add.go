@@ -57,19 +57,22 @@ func addDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *argon
 	if err != nil {
 		return nil, err
 	}
-	if disk.Adoptions, err = previewAdoption(p, st, serverID, disk); err != nil {
+	lines, err := previewAdoption(p, st, serverID, disk)
+	if err != nil {
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %s: %w", ops.Resource{Kind: "server", Name: m.GetServer()}, m.GetPath(), err)
 	}
 	if m.GetDryRun() {
+		disk.Adoptions, disk.Hints = ops.Texts(lines), ops.Actionable(lines...)
 		return disk, nil
 	}
 	step.DryRun = false
 	if disk, err = attachDisk(ctx, p, remote, step); err != nil {
 		return nil, err
 	}
-	if disk.Adoptions, err = adoptReplicas(ctx, p, serverID, disk); err != nil {
+	if lines, err = adoptReplicas(ctx, p, serverID, disk); err != nil {
 		return nil, fmt.Errorf("disk %s is attached, but not all of its replicas are adopted (reassigned to this server); repeat the command: %w", disk.GetDisk(), err)
 	}
+	disk.Adoptions, disk.Hints = ops.Texts(lines), ops.Actionable(lines...)
 	return disk, nil
 }
 
@@ -106,7 +109,7 @@ func attachDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *ar
 }
 
 // previewAdoption returns what adopting a disk would do, or why the disk must not be attached.
-func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *argonv1.AddDiskResponse) (lines []string, err error) {
+func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *argonv1.AddDiskResponse) (lines []*argonv1.Hint, err error) {
 	a := adoption{st: st, serverID: serverID, disk: disk.GetDisk(), parts: p}
 	if err := a.checkOwner(disk); err != nil {
 		return nil, err
@@ -126,9 +129,9 @@ func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *arg
 }
 
 // adoptReplicas adopts each replica on an attached disk in a transaction of its own.
-func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *argonv1.AddDiskResponse) (lines []string, err error) {
+func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *argonv1.AddDiskResponse) (lines []*argonv1.Hint, err error) {
 	for _, found := range disk.GetReplicas() {
-		var line string
+		var line *argonv1.Hint
 		var changed []catalog.Record
 		err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 			line, changed, err = adoption{st: st, serverID: serverID, disk: disk.GetDisk(), parts: p}.plan(found)
@@ -142,7 +145,7 @@ func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *arg
 		}
 		if lines = append(lines, line); len(changed) > 0 {
 			name := p.View.State().Volumes.Get(found.GetVolumeId()).GetMeta().GetName()
-			p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), name, "replica-adopted", line)
+			p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), name, "replica-adopted", line.GetText())
 		}
 	}
 	return lines, nil
@@ -180,10 +183,10 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 }
 
 // plan returns a line for the operator about one replica, and the records that its adoption changes.
-func (a adoption) plan(found *argonv1.FoundReplica) (line string, changed []catalog.Record, err error) {
+func (a adoption) plan(found *argonv1.FoundReplica) (line *argonv1.Hint, changed []catalog.Record, err error) {
 	old := a.st.Volumes.Get(found.GetVolumeId())
 	if old == nil || old.GetRemoving() || !driver.Of(old).DataDisks {
-		return fmt.Sprintf("volume ID %.40q is not in the catalog: its replica is left untouched on the disk", found.GetVolumeId()), nil, nil
+		return record.Hintf("volume ID %.40q is not in the catalog: its replica is left untouched on the disk", found.GetVolumeId()), nil, nil
 	}
 	v, name := proto.CloneOf(old), old.GetMeta().GetName()
 	outcome, err := mirror.Adopt(v, mirror.Candidate{
@@ -191,23 +194,23 @@ func (a adoption) plan(found *argonv1.FoundReplica) (line string, changed []cata
 		Reachable: func(r *argonv1.Replica) bool { return a.reachable(old, r) },
 	}, a.parts.Now())
 	if err != nil {
-		return "", nil, fmt.Errorf("replica %d of volume %s: %w", found.GetReplicaId(), name, err)
+		return nil, nil, fmt.Errorf("replica %d of volume %s: %w", found.GetReplicaId(), name, err)
 	}
-	line = fmt.Sprintf("volume %s: replica %d ", name, found.GetReplicaId())
+	prefix := fmt.Sprintf("volume %s: replica %d ", name, found.GetReplicaId())
 	switch {
 	case proto.Equal(old, v):
 	case a.confined():
-		return line + "stays as recorded, because a server that never votes cannot adopt replicas", nil, nil
+		return record.Hint(prefix + "stays as recorded, because a server that never votes cannot adopt replicas"), nil, nil
 	default:
 		changed = append(changed, v)
 	}
-	line += describeAdoption(outcome, name, ops.ServerName(a.st, a.serverID))
+	line = record.PrefixHint(prefix, describeAdoption(outcome, name, ops.ServerName(a.st, a.serverID)))
 	if i := a.st.Images.Get(v.GetBase().GetImageId()); i != nil && len(changed) > 0 && record.ReadsBase(v, a.serverID) &&
 		!slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == a.serverID }) {
 		i = proto.CloneOf(i)
 		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: a.serverID})
 		changed = append(changed, i)
-		line += fmt.Sprintf("; it is readable once image %s has been copied to this server", i.GetMeta().GetName())
+		line.Text += fmt.Sprintf("; it is readable once image %s has been copied to this server", i.GetMeta().GetName())
 	}
 	return line, changed, nil
 }
@@ -219,18 +222,18 @@ func (a adoption) reachable(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return placement.Alive(a.st, id) && !record.OnBadDisk(a.st.Servers.Get(id), r) && measured
 }
 
-func describeAdoption(outcome mirror.Adoption, volume, server string) string {
+func describeAdoption(outcome mirror.Adoption, volume, server string) *argonv1.Hint {
 	switch outcome {
 	case mirror.AlreadyRecorded:
-		return "is recorded on this disk"
+		return record.Hint("is recorded on this disk")
 	case mirror.AdoptedInSync:
-		return "is adopted, and is in sync"
+		return record.Hint("is adopted, and is in sync")
 	case mirror.AdoptedOutOfSync:
-		return "is adopted as out of sync; it is resynced, or removed if the volume has enough replicas"
+		return record.Hint("is adopted as out of sync; it is resynced, or removed if the volume has enough replicas")
 	case mirror.NeedsPromotion:
-		return fmt.Sprintf("is newer than the catalog; the volume is not served until a replica is chosen with `argon volume promote %s %s --accept-loss`", volume, server)
+		return record.Hint("is newer than the catalog; the volume is not served until a replica is chosen", ops.RemedyWith(ops.ActionChooseReplica, "volume", volume, server))
 	case mirror.Diverged:
-		return "is newer than the catalog, but the volume has other in-sync replicas; it is left untouched on the disk"
+		return record.Hint("is newer than the catalog, but the volume has other in-sync replicas; it is left untouched on the disk")
 	}
-	return "has been superseded; it is left untouched on the disk"
+	return record.Hint("has been superseded; it is left untouched on the disk")
 }

@@ -52,11 +52,11 @@ func TestAdoptionOfAnotherServersDisk(t *testing.T) {
 			lines, err := previewAdoption(p, st, "b", disk)
 			var changed []catalog.Record
 			if err != nil {
-				lines = []string{err.Error()}
+				lines = ops.PlainHints([]string{err.Error()})
 			} else if _, changed, err = (adoption{st: st, parts: p, serverID: "b", disk: "d7"}).plan(disk.GetReplicas()[0]); err != nil {
 				t.Fatal(err)
 			}
-			if got := strings.Join(lines, "; "); !strings.Contains(got, c.says) || len(changed) != c.changes {
+			if got := strings.Join(ops.Texts(lines), "; "); !strings.Contains(got, c.says) || len(changed) != c.changes {
 				t.Errorf("got %q with %d changed records, want %q with %d", got, len(changed), c.says, c.changes)
 			}
 		})

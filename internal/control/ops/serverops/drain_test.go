@@ -37,7 +37,7 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 		},
 		"a single replica":                   {change: func(st *catalog.State) { opstest.PutVolume(st, "v", "a") }, waits: "volume v has no in-sync replica", refused: true},
 		"a single replica, downtime allowed": {change: func(st *catalog.State) { opstest.PutVolume(st, "v", "a") }, drain: &argonv1.Drain{AllowDowntime: true}},
-		"a single replica is evacuated":      {change: func(st *catalog.State) { opstest.PutVolume(st, "v", "a") }, drain: &argonv1.Drain{Evacuate: true}, waits: "volume set --replicas"},
+		"a single replica is evacuated":      {change: func(st *catalog.State) { opstest.PutVolume(st, "v", "a") }, drain: &argonv1.Drain{Evacuate: true}, waits: "[UPDATE volume v fewer-replicas]"},
 		"the other replica's disk failed": {change: func(st *catalog.State) {
 			opstest.PutVolume(st, "v", "a", "b")
 			opstest.SetDisks(st, "b", 50).Disks[0].Problem = "failed"
@@ -75,7 +75,7 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 				a.Drain = &argonv1.Drain{}
 			}
 			st = st.Relink()
-			if got := strings.Join(apiview.DrainBlockers(st, a), "; "); !strings.Contains(got, c.waits) || c.waits == "" && got != "" {
+			if got := strings.Join(opstest.DescribeHints(apiview.DrainBlockers(st, a)), "; "); !strings.Contains(got, c.waits) || c.waits == "" && got != "" {
 				t.Errorf("DrainBlockers = %q, want %q", got, c.waits)
 			}
 			if err := refuseDowntime(st, a); (err != nil) != c.refused {

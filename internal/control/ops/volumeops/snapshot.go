@@ -216,7 +216,8 @@ func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING:
 		return ops.Errorf(ops.ReasonBeingRemoved, "%s: %s is being removed", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, argonv1.VolumeHealth_VOLUME_HEALTH_CREATING:
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is %s: %s", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.FormatEnum(health), advice)
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: %s is %s: %s", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, record.FormatEnum(health), advice.GetText()).
+			Suggest(advice.GetRemedies()...)
 	}
 	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
 		return ops.Errorf(ops.ReasonBusy, "%s: %s is still being created: try again", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})

@@ -98,8 +98,8 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 		}
 		after.Volumes.Put(descendant.GetMeta().GetId(), others.of(descendant))
 	}
-	if why := driver.CloneBlocker(after, v); why != "" {
-		return ops.Errorf(ops.ReasonInUse, "%s: %s", is, why)
+	if why := driver.CloneBlocker(after, v); why != nil {
+		return ops.Errorf(ops.ReasonInUse, "%s: %s", is, why.GetText()).Suggest(why.GetRemedies()...)
 	}
 	return nil
 }

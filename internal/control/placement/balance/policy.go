@@ -127,6 +127,9 @@ func Advancing(st *catalog.State, now time.Time) int {
 	}))
 }
 
+// HoldProposed is the hold reason of every machine while the cluster's setting only proposes moves.
+const HoldProposed = "moves of running machines are only proposed"
+
 // HoldReason returns a one-line reason why a machine may not be moved automatically now, or "" if
 // it may.
 func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
@@ -137,7 +140,7 @@ func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	case !hardware.Migratable(m.GetSpec().GetModel()):
 		return "its NVMe disks prevent live migration"
 	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
-		return "moves of running machines are only proposed: see `argon cluster set --balance auto`"
+		return HoldProposed
 	case last.GetFailure() == "" && within(moveCooldown, last.GetEnded(), now), within(moveCooldown, m.GetAssignment().GetLastBalanced(), now):
 		return "it moved less than an hour ago"
 	case last.GetFailure() != "" && within(failureBackoff, last.GetEnded(), now):

@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -40,14 +41,14 @@ func (e External) PlanRemoval(driver.Pass, *argonv1.Volume) bool { return e.Dele
 
 func (External) MaintenanceServer(*catalog.State, *argonv1.Volume) string { return "" }
 
-func (e External) Health(*catalog.State, *argonv1.Volume) (argonv1.VolumeHealth, string) {
+func (e External) Health(*catalog.State, *argonv1.Volume) (argonv1.VolumeHealth, *argonv1.Hint) {
 	if e.Outage != "" {
-		return argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, e.Outage
+		return argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, record.Hint(e.Outage)
 	}
-	return argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY, ""
+	return argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY, nil
 }
 
-func (External) Warnings(*catalog.State, *argonv1.Volume) []string { return nil }
+func (External) Warnings(*catalog.State, *argonv1.Volume) []*argonv1.Hint { return nil }
 
 func (External) Created(*catalog.State, *argonv1.Volume) bool { return true }
 

@@ -1,0 +1,41 @@
+package apiview
+
+import (
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// Records store a problem as text only. The functions in this file add its remedies.
+
+// diskProblem returns the problem of a disk.
+func diskProblem(d *argonv1.Disk) *argonv1.Hint {
+	name, problem := record.DiskName(d), d.GetProblem()
+	switch problem {
+	case record.DiskNotFound:
+		return record.Hint(problem, ops.RemedyWith(ops.ActionAddDisk, "disk", name, "missing"), ops.Remedy(ops.ActionRemoveLost, "disk", name))
+	case record.DiskAdopted:
+		return record.Hint(problem, ops.RemedyWith(ops.ActionAddDisk, "disk", name, "adopted"), ops.Remedy(ops.ActionRemove, "disk", name))
+	}
+	return record.Hint(problem)
+}
+
+// statusReason returns the reason in a machine's status, or nil if no remedy applies to it.
+func statusReason(st *catalog.State, m *argonv1.Machine) *argonv1.Hint {
+	reason := m.GetStatus().GetReason()
+	if reason == "" {
+		return nil
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		switch v := st.Volumes.Get(id); {
+		case strings.HasSuffix(reason, record.UntrustedError(v).Error()):
+			return record.Hint(reason, ops.Remedy(ops.ActionTrust, "volume", v.GetMeta().GetName()))
+		case strings.HasSuffix(reason, record.NoInSyncReplica(v)):
+			return record.Hint(reason, ops.Remedy(ops.ActionShow, "volume", v.GetMeta().GetName()))
+		}
+	}
+	return nil
+}
