@@ -142,8 +142,7 @@ Otherwise the command works like "argon cluster recover".`,
 		Args: command.Takes("FILE"),
 	}
 	f.add(cmd)
-	cmd.Flags().StringVar(&f.name, "name", server.HostName(), "name of this server, if the data directory is empty (default: the hostname)")
-	cmd.Flags().Lookup("name").DefValue = "" // Keeps this host's name out of the generated reference.
+	server.AddNameFlag(cmd, &f.name, "name of this server, if the data directory is empty")
 	cmd.Flags().StringVar(&f.address, "address", "", "IP address or hostname of this server, if the data directory is empty (default: autodetected)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return recoverCluster(cmd.Context(), sess, args[0], f) }
 	return cmd

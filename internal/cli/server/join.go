@@ -55,14 +55,19 @@ func ReadToken(ctx context.Context, sess *session.Session, given string) (string
 func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness *bool) {
 	cmd.Flags().StringVar(address, "address", "", "IP address or hostname at which other servers reach this one (default: autodetected)")
 	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's dedicated link for volume data")
-	cmd.Flags().StringVar(name, "name", HostName(), "name of this server (default: the hostname)")
-	cmd.Flags().Lookup("name").DefValue = "" // Keeps this host's name out of the generated reference.
+	AddNameFlag(cmd, name, "name of this server")
 	cmd.Flags().StringVar(zone, "zone", "", "zone (failure domain) of this server, such as a rack; a volume's replicas are spread over zones")
 	cmd.Flags().BoolVar(witness, "witness", false, "make this server a witness, which counts for quorum but stores no volumes and runs no machines")
 }
 
-// HostName returns the hostname, converted to a valid server name.
-func HostName() string {
+// AddNameFlag adds a --name flag that defaults to the hostname.
+func AddNameFlag(cmd *cobra.Command, name *string, usage string) {
+	cmd.Flags().StringVar(name, "name", hostName(), usage+" (default: the hostname)")
+	cmd.Flags().Lookup("name").DefValue = "" // Keeps this host's name out of the generated reference.
+}
+
+// hostName returns the hostname, converted to a valid server name.
+func hostName() string {
 	host, err := os.Hostname()
 	if err != nil {
 		return "s1"

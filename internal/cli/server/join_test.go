@@ -6,7 +6,7 @@ import (
 )
 
 func TestHostNameIsAName(t *testing.T) {
-	name := HostName()
+	name := hostName()
 	if name == "" || len(name) > 63 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
 		t.Errorf("%q is not a valid server name", name)
 	}
