@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -36,6 +37,14 @@ func (x *Txn) Create(r Record) *Txn { return x.add(r, creating) }
 
 // Put adds the update of a record; see Table.Put.
 func (x *Txn) Put(r Record) *Txn { return x.add(r, putting) }
+
+// Touch puts an unchanged record, unless the transaction already has a change to that record.
+func (x *Txn) Touch(r Record) *Txn {
+	if c, err := changeOf(r, putting); err == nil && slices.ContainsFunc(x.changes, func(other change) bool { return other.key == c.key }) {
+		return x
+	}
+	return x.Put(r)
+}
 
 // Delete adds the deletion of a record; see Table.Delete.
 func (x *Txn) Delete(r Record) *Txn { return x.add(r, deleting) }

@@ -306,7 +306,7 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	why := g.GetProblem()
 	for _, m := range v.GetInstances() {
 		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" && s.GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
-			why = fmt.Sprintf("instance %d is %s: %s", m.GetMachine().GetInstanceOf().GetNumber(), record.FormatEnum(s.GetState()), s.GetReason())
+			why = describeInstance(m.GetMachine())
 		} else if why == "" && s.GetUnhealthy() {
 			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
 		}
@@ -407,7 +407,7 @@ var appColumns = []output.Column[*argonv1.AppView]{
 	}},
 	{Name: "revision", Value: func(v *argonv1.AppView) output.Cell { return output.Number(v.GetApp().GetRevision()) }},
 	{Name: "problem", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Cell{Text: v.GetApp().GetProblem(), Color: output.Yellow}
+		return output.Cell{Text: appProblem(v), Color: output.Yellow}
 	}},
 }
 

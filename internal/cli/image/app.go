@@ -110,7 +110,7 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	switch {
 	case err == nil && about.IsDir():
 		return nil, fmt.Errorf("%s is a directory: create a tarball of it, for example with `tar -C %s -czf files.tar.gz .`", source, source)
-	case err == nil && isPath:
+	case err == nil && (isPath || isArchiveName(source)):
 		data, err := transfer.OpenSource(sess, source)
 		if err != nil {
 			return nil, err
@@ -127,4 +127,11 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	}
 	header.Url, header.Source = image.RegistryScheme+source, fetch.Redact(image.RegistryScheme+source)
 	return nothing, nil
+}
+
+// isArchiveName reports whether a name has the extension of a tar archive. Other bare names, such
+// as "nginx", refer to a registry image even if a local file has that name.
+func isArchiveName(name string) bool {
+	ext := filepath.Ext(name)
+	return ext == ".tar" || ext == ".tgz" || filepath.Ext(strings.TrimSuffix(name, ext)) == ".tar"
 }

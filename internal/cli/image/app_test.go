@@ -1,9 +1,11 @@
 package image
 
 import (
+	"os"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -39,6 +41,23 @@ func TestFindImage(t *testing.T) {
 	} {
 		if name, from := findImage(list, c.format, c.source); name != c.name || from != c.from {
 			t.Errorf("%s as %s: got %q, from %q; want %q, from %q", c.source, c.format, name, from, c.name, c.from)
+		}
+	}
+}
+
+func TestOpenAppPrefersLocalArchive(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for name, local := range map[string]bool{"bb2.tar": true, "bb2.tar.gz": true, "nginx": false} {
+		if err := os.WriteFile(name, []byte("data"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		header := &argonv1.ImportImageRequest_Header{}
+		data, err := OpenApp(&session.Session{}, name, header)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if data.Close(); (header.GetUrl() == "") != local {
+			t.Errorf("%s: header = %v, want local = %v", name, header, local)
 		}
 	}
 }

@@ -27,7 +27,8 @@ func traceCommand(sess *session.Session) *cobra.Command {
 		Long: `Shows the path that a packet from machine FROM to TO would take: its bridges,
 tunnels and servers, and the firewall decisions. TO is a machine, an IP address
 or an external hostname. Without a port, the packet is a ping. The command exits
-with code 1 if the packet would be dropped.
+with code 1 if the packet would be dropped. FROM and TO can also name an app
+instance, or an app, which stands for its first running instance.
 
 The path is computed from the cluster's records, and no packet is sent. Guest
 configuration, host firewalls and the physical network are not considered. The

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -57,9 +58,8 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 		if err != nil {
 			return err
 		}
-		if machines, copies := before.GetServer().GetMachines(), before.GetServer().GetInstances(); machines+copies > 0 {
-			what := fmt.Sprintf("the workloads on server %s (machines: %d, app instances: %d) will be live-migrated, or shut down and started elsewhere if they cannot be", req.GetName(), machines, copies)
-			if err := confirm.Ask(ctx, sess, sure, []string{what}, drainWord); err != nil {
+		if what := drainEffects(before.GetServer()); len(what) > 0 {
+			if err := confirm.Ask(ctx, sess, sure, what, drainWord); err != nil {
 				return fmt.Errorf("drain server %s: %w", req.GetName(), err)
 			}
 		}
@@ -77,6 +77,18 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 		return output.PrintOne(sess.Out, *f, v, Columns(sess))
 	})
 	return cmd
+}
+
+// drainEffects describes what a drain does to the workloads on a server.
+func drainEffects(v *argonv1.ServerView) (lines []string) {
+	name := v.GetServer().GetMeta().GetName()
+	if n := int(v.GetMachines()); n > 0 {
+		lines = append(lines, fmt.Sprintf("%s on server %s will be live-migrated, or shut down and started elsewhere if that is not possible", english.Plural(n, "machine", ""), name))
+	}
+	if n := int(v.GetInstances()); n > 0 {
+		lines = append(lines, fmt.Sprintf("%s on server %s will be stopped, and restarted elsewhere if possible", english.Plural(n, "app instance", ""), name))
+	}
+	return lines
 }
 
 // waitDrained waits until the drain is complete, and shows what has yet to move.

@@ -151,7 +151,7 @@ func (p *Planner) moving(from string) int {
 func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
 	message := fmt.Sprintf("cannot leave server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.act(Action{
-		Why: fmt.Sprintf("machine %s %s", m.GetMeta().GetName(), message), EventOnly: true,
+		Why: fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), message), EventOnly: true,
 		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-moved", message)},
 	})
 }

@@ -175,7 +175,7 @@ func (w *walk) viaFloatingIP(a *argonv1.FloatingIP) bool {
 			return w.checkFirewall(there, false, w.source) && w.hop("%s", there)
 		}
 	}
-	return w.stop("machine %s has no address to forward to", to.GetMeta().GetName())
+	return w.stop("%s %s has no address to forward to", record.Noun(to), to.GetMeta().GetName())
 }
 
 func (w *walk) serverAt(a netip.Addr) *argonv1.Server {

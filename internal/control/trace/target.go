@@ -1,11 +1,14 @@
 package trace
 
 import (
+	"cmp"
 	"net/netip"
+	"slices"
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 )
 
@@ -33,7 +36,7 @@ func Find(st *catalog.State, text string) (t Target, ok bool) {
 	if long && !strings.HasSuffix(name, "."+dhcp.Domain) {
 		return Target{text: name}, true
 	}
-	m := catalog.Named(&st.Machines, machine)
+	m := Workload(st, machine)
 	if m == nil || !long {
 		return Target{Machine: m, text: machine}, m != nil
 	}
@@ -48,4 +51,20 @@ func Find(st *catalog.State, text string) (t Target, ok bool) {
 		return t, true
 	}
 	return Target{}, false
+}
+
+// Workload returns the machine or instance with the given name, or nil if there is none. For an
+// app's name it returns the running instance with the lowest number, or else the first instance.
+func Workload(st *catalog.State, name string) *argonv1.Machine {
+	m, app := catalog.Named(&st.Machines, name), catalog.Named(&st.Apps, name)
+	if m != nil || app == nil {
+		return m
+	}
+	instances := slices.SortedFunc(st.InstancesOf(app.GetMeta().GetId()), func(a, b *argonv1.Machine) int {
+		return cmp.Compare(a.GetInstanceOf().GetNumber(), b.GetInstanceOf().GetNumber())
+	})
+	if len(instances) == 0 {
+		return nil
+	}
+	return instances[max(slices.IndexFunc(instances, record.Running), 0)]
 }

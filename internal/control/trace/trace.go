@@ -111,14 +111,14 @@ func (w *walk) itself() bool {
 
 // checkRunning stops the trace if the machine cannot send or receive packets.
 func (w *walk) checkRunning(m *argonv1.Machine) bool {
-	name, on := m.GetMeta().GetName(), m.GetAssignment().GetServerId()
+	name, on := record.Noun(m)+" "+m.GetMeta().GetName(), m.GetAssignment().GetServerId()
 	switch {
 	case on == "":
-		return w.stop("machine %s is not running", name)
+		return w.stop("%s is not running", name)
 	case !placement.Alive(w.st, on):
-		return w.stop("machine %s is on server %s, which is lost", name, w.server(on))
+		return w.stop("%s is on server %s, which is lost", name, w.server(on))
 	case !record.Running(m):
-		return w.stop("machine %s is not running: it is %s", name, cmp.Or(record.FormatEnum(m.GetStatus().GetState()), "starting"))
+		return w.stop("%s is not running: it is %s", name, cmp.Or(record.FormatEnum(m.GetStatus().GetState()), "starting"))
 	}
 	return true
 }

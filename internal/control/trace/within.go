@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -76,5 +77,5 @@ func (w *walk) arrive(p attachment, to *argonv1.Machine) bool {
 		}
 		return w.checkFirewall(there, false, p.address()) && w.hop("%s", there)
 	}
-	return w.stop("server %s does not know yet that machine %s is in network %s", w.server(to.GetAssignment().GetServerId()), to.GetMeta().GetName(), p.Name)
+	return w.stop("server %s does not know yet that %s %s is in network %s", w.server(to.GetAssignment().GetServerId()), record.Noun(to), to.GetMeta().GetName(), p.Name)
 }

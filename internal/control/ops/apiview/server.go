@@ -135,7 +135,7 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 	ledger := placement.NewLedger(st)
 	for _, m := range ops.SortByName(st.MachinesOn(id)) {
 		if m.GetAssignment().GetServerId() == id {
-			left = append(left, record.Hintf("machine %s %s", m.GetMeta().GetName(), machineWaits(ledger, s, m)))
+			left = append(left, record.Hintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), machineWaits(ledger, s, m)))
 		}
 	}
 	left = append(left, ops.PlainHints(shutdownWaits(st, s))...)

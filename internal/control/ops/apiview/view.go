@@ -225,7 +225,7 @@ func Warnings(st *catalog.State) []*argonv1.Hint {
 	}
 	for _, m := range ops.SortedRecords(&st.Machines) {
 		for _, c := range closedPorts(st, m) {
-			w = append(w, record.Hintf("machine %s is unreachable at %s", m.GetMeta().GetName(), c))
+			w = append(w, record.Hintf("%s %s is unreachable at %s", record.Noun(m), m.GetMeta().GetName(), c))
 		}
 	}
 	return append(w, ops.PlainHints(lacks)...)

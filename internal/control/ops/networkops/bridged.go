@@ -168,7 +168,7 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
 	}
 	for m := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
-		return ops.Errorf(ops.ReasonInUse, "%s: machine %s has %s already: choose another address", is, m.GetMeta().GetName(), a)
+		return ops.Errorf(ops.ReasonInUse, "%s: %s %s has %s already: choose another address", is, record.Noun(m), m.GetMeta().GetName(), a)
 	}
 	lan := n.GetSpec().GetBridged()
 	if a.String() == lan.GetGateway() {

@@ -136,11 +136,11 @@ func checkFirewallPeer(st *catalog.State, is ops.Resource, n *argonv1.Network, p
 		if m == nil {
 			var ok bool
 			if m, ok = ops.ByName(&st.Machines, kind.MachineId); !ok {
-				return ops.NotFound("machine", kind.MachineId)
+				return unknownPeer(st, is, kind.MachineId)
 			}
 		}
 		if !slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool { return i.GetNetworkId() == n.GetMeta().GetId() }) {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s: machine %s is not in network %s", is, m.GetMeta().GetName(), n.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: %s %s is not in network %s", is, record.Noun(m), m.GetMeta().GetName(), n.GetMeta().GetName())
 		}
 		kind.MachineId = m.GetMeta().GetId()
 	case *argonv1.FirewallPeer_Label:
@@ -163,4 +163,13 @@ func checkFirewallPeer(st *catalog.State, is ops.Resource, n *argonv1.Network, p
 		return ops.Invalidf("%s: a source or destination must be a machine, a label or a subnet", is)
 	}
 	return nil
+}
+
+// unknownPeer returns the error for a peer that names no machine or instance. If it names an app,
+// the error says how to select the app's instances.
+func unknownPeer(st *catalog.State, is ops.Resource, name string) error {
+	if _, ok := ops.ByName(&st.Apps, name); !ok {
+		return ops.NotFound("machine", name)
+	}
+	return ops.Invalidf("%s: %s is an app, and rules select its instances by label: give the app a label such as app=%[2]s, and write label:app=%[2]s", is, name)
 }

@@ -258,13 +258,8 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 		if err := ops.CheckRevision("network", n.GetMeta(), req); err != nil {
 			return err
 		}
-		var users []string
-		for _, m := range members(st, n) {
-			users = append(users, m.GetMachine())
-		}
-		if len(users) > 0 {
-			return ops.Errorf(ops.ReasonInUse, "%s: %s still attached and must be detached or removed first", ops.Resource{Kind: "network", Name: name}, machinesSubject(users)).
-				Suggest(ops.RemedyWith(ops.ActionLeaveNetwork, "machine", users[0], name))
+		if err := checkNoMembers(st, n); err != nil {
+			return err
 		}
 		if err := CheckNoFloatingIPs(ops.Resource{Kind: "network", Name: name}, slices.Collect(st.FloatingIPsIn(n.GetMeta().GetId()))); err != nil {
 			return err
@@ -286,9 +281,31 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 	return &argonv1.RemoveNetworkResponse{}, nil
 }
 
-func machinesSubject(machines []string) string {
-	if len(machines) == 1 {
-		return describe.Names("machine", machines) + " is"
+// checkNoMembers returns an error if a machine or an app instance is attached to a network.
+func checkNoMembers(st *catalog.State, n *argonv1.Network) error {
+	is := ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}
+	var machines, apps []string
+	for _, member := range members(st, n) {
+		m := catalog.Named(&st.Machines, member.GetMachine())
+		if app := m.GetInstanceOf().GetApp(); app == "" {
+			machines = append(machines, m.GetMeta().GetName())
+		} else if !slices.Contains(apps, app) {
+			apps = append(apps, app)
+		}
 	}
-	return describe.Names("machine", machines) + " are"
+	const attached = "%s: %s still attached and must be detached or removed first"
+	switch {
+	case len(machines) > 0:
+		return ops.Errorf(ops.ReasonInUse, attached, is, subject("machine", machines)).Suggest(ops.RemedyWith(ops.ActionLeaveNetwork, "machine", machines[0], is.Name))
+	case len(apps) > 0:
+		return ops.Errorf(ops.ReasonInUse, attached, is, subject("app", apps)).Suggest(ops.Remedy(ops.ActionShow, "app", apps[0]))
+	}
+	return nil
+}
+
+func subject(kind string, names []string) string {
+	if len(names) == 1 {
+		return describe.Names(kind, names) + " is"
+	}
+	return describe.Names(kind, names) + " are"
 }

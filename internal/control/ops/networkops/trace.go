@@ -17,8 +17,8 @@ func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkReq
 	if err != nil {
 		return nil, err
 	}
-	from, ok := ops.ByName(&st.Machines, req.GetFrom())
-	if !ok {
+	from := trace.Workload(st, req.GetFrom())
+	if from == nil {
 		return nil, ops.NotFound("machine", req.GetFrom())
 	}
 	to, ok := trace.Find(st, req.GetTo())

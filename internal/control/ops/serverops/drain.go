@@ -31,7 +31,7 @@ func (s Servers) DrainServer(ctx context.Context, req *argonv1.DrainServerReques
 	if parallel > maxParallel {
 		return nil, ops.Invalidf("server %s: cannot move %d machines in parallel: at most %d", req.GetName(), parallel, maxParallel)
 	}
-	view, err := s.changeServer(ctx, req, "server-drained", "is drained: its machines are moved off and nothing new is placed on it", func(st *catalog.State, server *argonv1.Server) error {
+	view, err := s.changeServer(ctx, req, "server-drained", "is drained: its workloads are moved off and nothing new is placed on it", func(st *catalog.State, server *argonv1.Server) error {
 		drain := &argonv1.Drain{Since: server.GetDrain().GetSince(), Evacuate: req.GetEvacuate(), Parallel: parallel, AllowDowntime: req.GetAllowDowntime()}
 		if drain.Since == nil {
 			drain.Since = timestamppb.New(s.Parts.Now())
@@ -48,7 +48,7 @@ func (s Servers) DrainServer(ctx context.Context, req *argonv1.DrainServerReques
 // ActivateServer ends a drain and returns once that is recorded. Machines do not move back
 // automatically.
 func (s Servers) ActivateServer(ctx context.Context, req *argonv1.ActivateServerRequest) (*argonv1.ActivateServerResponse, error) {
-	view, err := s.changeServer(ctx, req, "server-activated", "accepts machines and replicas again", func(_ *catalog.State, server *argonv1.Server) error {
+	view, err := s.changeServer(ctx, req, "server-activated", "accepts workloads and replicas again", func(_ *catalog.State, server *argonv1.Server) error {
 		server.Drain = nil
 		return nil
 	})

@@ -269,7 +269,7 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 			}
 			return cloneSource{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a disk image, not a CD image: use an image imported from an ISO file", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
 		}
-		txn.Put(proto.CloneOf(i))
+		txn.Touch(i) // A machine can use one image for several volumes.
 		return cloneSource{&argonv1.Base{ImageId: i.GetMeta().GetId()}, "image " + want.Image, i.GetSizeBytes()}, nil
 	case want.Snapshot != "":
 		parent, s, err := findSnapshot(st, want.Parent, want.Snapshot)

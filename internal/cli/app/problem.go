@@ -1,0 +1,34 @@
+package app
+
+import (
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// appProblem returns the app's own problem, or else describes its first failed instance.
+func appProblem(v *argonv1.AppView) string {
+	if problem := v.GetApp().GetProblem(); problem != "" {
+		return problem
+	}
+	for _, m := range v.GetInstances() {
+		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
+			return describeInstance(m.GetMachine())
+		}
+	}
+	return ""
+}
+
+// describeInstance returns an instance's state and the reason for it.
+func describeInstance(m *argonv1.Machine) string {
+	verb, s := "is", m.GetStatus()
+	if s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
+		verb = "has"
+	}
+	text := fmt.Sprintf("instance %d %s %s", m.GetInstanceOf().GetNumber(), verb, record.FormatEnum(s.GetState()))
+	if s.GetReason() != "" {
+		text += ": " + s.GetReason()
+	}
+	return text
+}
