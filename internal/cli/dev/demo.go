@@ -274,7 +274,7 @@ func (d *demo) verifyNoLostWrites(ctx context.Context) (string, error) {
 	}
 	promised := d.watch.highest(d.firstBoot)
 	if now.Found < promised {
-		return "", fmt.Errorf("LOST: the guest reported %d before the kill, but found only %d on its disk", promised, now.Found)
+		return "", fmt.Errorf("LOST: the guest had counted to %d before its server was killed, but the counter on its disk is only %d", promised, now.Found)
 	}
 	return fmt.Sprintf("none: reported before the kill: %d; found on its disk at boot: %d", promised, now.Found), nil
 }
