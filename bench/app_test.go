@@ -124,8 +124,9 @@ func BenchmarkCopies(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// BenchmarkAppScale measures planning for an app with one instance on each of many servers that
-// exist only as records. It covers the initial plan, an update, and the loss of 200 servers.
+// BenchmarkAppScale measures planning for an app that has one instance on every server of a large
+// cluster. The servers are only catalog records and do not run. The benchmark covers the initial
+// plan, an update, and the loss of 200 servers.
 func BenchmarkAppScale(b *testing.B) {
 	for _, n := range []int{50, 500, 5000} {
 		if n > *largest {

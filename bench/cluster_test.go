@@ -94,10 +94,10 @@ func runCluster(b *testing.B, n int) {
 	r.row("voter heap in use; GC duration", "%d MiB; %.1f s", heap>>20, collection.Seconds())
 }
 
-// reduceGCPauses makes garbage collections rare and short. In the simulation, one collection scans
-// the memory of thousands of servers and pauses them all at once, on a busy host for longer than a
-// lease. Collection is therefore deferred until two thirds of the host's memory is in use, and that
-// memory is backed by huge pages.
+// reduceGCPauses makes garbage collections rare and short. The simulation runs thousands of servers
+// in one process, so a collection scans the memory of all of them and pauses them all at once. On a
+// busy host, that pause can outlast a lease. Collection is therefore deferred until two thirds of
+// the host's memory is in use, and that memory is backed by huge pages.
 func reduceGCPauses(b *testing.B) {
 	var host unix.Sysinfo_t
 	must(b, unix.Sysinfo(&host))
@@ -262,9 +262,9 @@ func (r scaleRun) loseLeader() {
 	r.row("leader lost: time to election; then time to first plan", "%.1f; %.1f s", took.Elected.Seconds(), took.Planned.Seconds())
 }
 
-// realServer joins a real argon daemon without workloads, then makes it a relay without followers.
-// It measures the CPU and memory that the daemon's background loops need for a catalog of this
-// size.
+// realServer adds a real argon daemon without workloads to the simulated cluster, and then makes it
+// a relay that no other server reads from. It measures the CPU and memory that the daemon's
+// background loops need for a catalog of this size.
 func (r scaleRun) realServer() {
 	c := harness.Up(r.b, devcluster.Options{Servers: 1, Unformed: true})
 	s := c.S(1)

@@ -51,8 +51,9 @@ func BenchmarkFailover(b *testing.B) {
 	report(b, "… → the guest has booted and responds over HTTP", back)
 }
 
-// failoverCluster starts three servers that run machines. With -confined they lack the vote role,
-// and s1 to s3 are voters that run no machines. s1 keeps the store role, which an image import needs.
+// failoverCluster starts three servers that run machines. With the -confined flag, those servers
+// lack the vote role, and three separate voters, s1 to s3, run no machines. s1 keeps the store
+// role, because importing an image needs it.
 func failoverCluster(b *testing.B) *harness.Cluster {
 	if !*confine {
 		return harness.Up(b, devcluster.Options{Servers: 3})
@@ -85,7 +86,7 @@ func failoverCluster(b *testing.B) *harness.Cluster {
 	return c
 }
 
-// guestElsewhere waits for a guest process on a server other than home.
+// guestElsewhere waits until a guest process runs on any server except the one passed as home.
 func guestElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) *devcluster.Server {
 	b.Helper()
 	return waitForGuest(b, c, func(s *devcluster.Server, _ int) bool { return s != home })

@@ -21,8 +21,8 @@ type load struct {
 	rw    string
 	block string
 	depth int
-	// more holds extra fio arguments. If cold is set, the page cache is dropped before the run. If
-	// warm is set, the whole target is read first.
+	// The more field holds extra fio arguments. If the cold field is set, the page cache is dropped
+	// before the run. If the warm field is set, the whole target is read first.
 	more       []string
 	cold, warm bool
 	// background is a workload that runs concurrently.
@@ -56,9 +56,10 @@ func median(all []result) result {
 	return sorted[len(sorted)/2]
 }
 
-// quartiles returns the quartiles of the per-round ratios of a metric. The speed of a shared host
-// varies within seconds, so many short rounds are more reliable than a few long ones, and per-round
-// ratios are more reliable than a ratio of medians.
+// quartiles divides a metric in ours by the same metric in theirs for each round, and returns the
+// quartiles of those ratios. The speed of a shared host varies within seconds, so many short rounds
+// are more reliable than a few long ones, and per-round ratios are more reliable than a ratio of
+// medians.
 func quartiles(ours, theirs []result, figure func(result) float64) [3]float64 {
 	var ratios []float64
 	for i := range ours {

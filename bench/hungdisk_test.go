@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// BenchmarkHungDisk makes the disk that stores a server's volumes hang, -rounds times, and measures
-// the guest's longest write stall.
+// BenchmarkHungDisk simulates a hang of the disk that stores a server's volumes, and measures the
+// guest's longest write stall. The -rounds flag sets the number of repetitions.
 func BenchmarkHungDisk(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, VolumeDisk: 2 << 30})

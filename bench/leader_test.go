@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// moveEtcdLeader transfers etcd leadership to next. Every server must be a voter.
+// moveEtcdLeader transfers etcd leadership to the given server. Every server must be a voter.
 func moveEtcdLeader(b *testing.B, c *harness.Cluster, next *devcluster.Server) {
 	b.Helper()
 	c.Eventually("the etcd leader is "+next.Name, func() bool {

@@ -53,7 +53,8 @@ func stopGuests(_ context.Context, _ *harness.Cluster, s *devcluster.Server) err
 	return err
 }
 
-// toOthers returns a function that applies do to the links from a server to every other server.
+// toOthers returns a function that calls the given callback for the link from one server to each of
+// the other servers.
 func toOthers(do func(s *devcluster.Server, ctx context.Context, to *devcluster.Server) error) func(context.Context, *harness.Cluster, *devcluster.Server) error {
 	return func(ctx context.Context, c *harness.Cluster, s *devcluster.Server) error {
 		for _, other := range c.Servers() {
@@ -79,9 +80,10 @@ func runsElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) bo
 	return false
 }
 
-// BenchmarkLosses fails the server that runs a machine, -rounds times for each kind of failure, and
-// measures the time until QEMU runs on another server. Each round depends on the server that the
-// previous round restored: the etcd leader has quorum only if it can communicate with that server.
+// BenchmarkLosses fails the server that runs a machine, and measures the time until QEMU runs on
+// another server. The -rounds flag sets the number of repetitions for each kind of failure. Rounds
+// are not independent: once the next server fails, the etcd leader has quorum only if it can
+// communicate with the server that the previous round restored.
 func BenchmarkLosses(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true, Disk: 2 << 30})

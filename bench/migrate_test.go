@@ -17,10 +17,10 @@ var (
 	drainParallel = flag.Int("drain-parallel", 2, "number of machines that the drain migrates concurrently")
 )
 
-// BenchmarkMigration live-migrates a 256 MiB machine around three servers while the guest runs its
-// counter and hashes its disk. It measures the downtime by the servers' clocks and as reported by
-// QEMU. It also measures, by the guest's clock, the longest time that the guest took to process one
-// disk block.
+// BenchmarkMigration live-migrates a 256 MiB machine between three servers while the guest
+// increments a counter and hashes its disk. It measures the downtime both by the servers' clocks
+// and as reported by QEMU. It also measures, by the guest's clock, the longest time that the guest
+// took to process one disk block.
 func BenchmarkMigration(b *testing.B) {
 	c := harness.Up(b, devcluster.Options{Servers: 3})
 	s := c.S(1)

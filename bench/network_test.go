@@ -141,8 +141,8 @@ func BenchmarkGuests(b *testing.B) {
 // zerosMiB is the size of the file that a guest started by quietGuest serves.
 const zerosMiB = 32
 
-// quietGuest starts a machine that serves a file. It removes dd from the guest, which stops the
-// guest's counter loop and frees the CPU.
+// quietGuest starts a machine that serves a file. The test guest normally runs a counter loop that
+// depends on dd, so quietGuest deletes dd to stop the loop and free the CPU.
 func quietGuest(c *harness.Cluster, name string, on *devcluster.Server, args ...string) *harness.Console {
 	c.Argon(on, append([]string{"machine", "create", name, "--image", "tiny", "--memory", "256MiB", "--replicas", "1", "--on", on.Name}, args...)...)
 	con := c.Console(on, name)

@@ -99,8 +99,8 @@ func BenchmarkScale(b *testing.B) {
 	}
 }
 
-// planLosses measures planning right after the loss of some servers, for a leader that has planned
-// before.
+// planLosses measures the leader's planning pass right after some servers are lost. The measured
+// pass is not the leader's first.
 func planLosses(b *testing.B, st *catalog.State, lost int) {
 	now := time.Now()
 	alive := controller.Observation{}.Observe(st, now.Add(-time.Hour))

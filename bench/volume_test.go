@@ -158,8 +158,8 @@ func volumeTarget(b *testing.B, c *harness.Cluster, name string) target {
 	}}
 }
 
-// earlierVolume returns a volume in a cluster that runs the -before binary, or nil if that flag is
-// not set.
+// earlierVolume returns a volume in a cluster that runs the older argon binary named by the -before
+// flag. It returns nil if that flag is not set.
 func earlierVolume(b *testing.B, servers int) []target {
 	if *earlier == "" {
 		return nil
@@ -183,9 +183,9 @@ func nbdkit(b *testing.B, plugin string, args ...string) target {
 	return startNBDServer(b, "nbdkit "+plugin, socket, append([]string{"nbdkit", "--foreground", "--unix", socket, plugin}, args...)...)
 }
 
-// quorum returns a baseline for two replicas: QEMU's quorum driver writes to a local file and to a
-// file served by another process. This is a volume's data path without TCP, encryption, stamps and
-// failover.
+// quorum returns a baseline target for a volume with two replicas: QEMU's quorum driver writes to a
+// local file and to a file served by another process. This is equivalent to a volume's data path
+// without TCP, encryption, per-region generation tracking and failover.
 func quorum(b *testing.B) target {
 	far, socket := filepath.Join(b.TempDir(), "far"), filepath.Join(b.TempDir(), "socket")
 	second := startNBDServer(b, "", far, "qemu-nbd", "--persistent", "--format=raw", "--socket", far, emptyFile(b))

@@ -7,8 +7,8 @@ import (
 )
 
 // WithCancellation wraps a transport so that every call ends when its context is done. The HTTP/2
-// transport alone does not ensure this for a bidirectional stream. While the transport waits for
-// more request data, only closing the response body ends the call.
+// transport alone does not ensure this for a bidirectional stream: while it waits for more request
+// data, the only way to end the call is to close the response body.
 func WithCancellation(t *http.Transport) http.RoundTripper { return cancelingTransport{t} }
 
 type cancelingTransport struct{ *http.Transport }

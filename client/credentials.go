@@ -69,7 +69,7 @@ func (c *Client) RenewCredentials(ctx context.Context, old *Credentials) (*Crede
 	return c.certify(ctx, &argonv1.IssueClientCertificateRequest{Name: pair.Leaf.Subject.CommonName, Ttl: durationpb.New(max(life, 0).Truncate(time.Second))}, key)
 }
 
-// backdate is how far before the time of issue the cluster sets a certificate's NotBefore.
+// backdate is how much earlier than the time of issue a certificate's NotBefore is.
 const backdate = 24 * time.Hour
 
 func (c *Client) requestCredentials(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*Credentials, error) {

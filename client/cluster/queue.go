@@ -50,8 +50,8 @@ type Task struct {
 	path   string
 }
 
-// Take blocks until a task is available. If the task is not completed within limit, it is
-// reassigned to another worker.
+// Take blocks until a task is available. If the task is not completed within the given time limit,
+// it is reassigned to another worker.
 func (q *Queue) Take(ctx context.Context, limit time.Duration) (*Task, error) {
 	for {
 		body, res, err := q.client.read(ctx, http.MethodPost, q.path+"/take?for="+limit.String()+"&wait="+takeWait.String())
@@ -70,8 +70,8 @@ func (t *Task) Done(ctx context.Context) error {
 	return t.client.call(ctx, http.MethodDelete, t.path, nil, nil)
 }
 
-// Keep resets the task's deadline to limit from now. It returns [ErrLost] if the task has been
-// reassigned.
+// Keep sets the task's deadline to the current time plus the given limit. It returns [ErrLost] if
+// the task has been reassigned.
 func (t *Task) Keep(ctx context.Context, limit time.Duration) error {
 	return t.client.call(ctx, http.MethodPost, t.path+"&for="+limit.String(), nil, nil)
 }
@@ -79,9 +79,9 @@ func (t *Task) Keep(ctx context.Context, limit time.Duration) error {
 // Return makes the task available to other workers immediately.
 func (t *Task) Return(ctx context.Context) error { return t.Keep(ctx, 0) }
 
-// Work processes tasks one at a time until ctx is done. If do fails, the task is redelivered to
-// some worker after a short delay. The context passed to do is canceled if the task is reassigned,
-// which happens when this instance is partitioned from the cluster.
+// Work calls the handler, do, for one task at a time until ctx is done. If the handler fails, the
+// task is redelivered to some worker after a short delay. The handler's context is canceled if the
+// task is reassigned, which happens when this instance is partitioned from the cluster.
 func (q *Queue) Work(ctx context.Context, do func(ctx context.Context, task []byte) error) error {
 	return q.work(ctx, func(ctx context.Context, t *Task) error {
 		if err := do(ctx, t.Body); err != nil {
@@ -110,7 +110,8 @@ func (q *Queue) work(ctx context.Context, do func(context.Context, *Task) error)
 	return ctx.Err()
 }
 
-// work runs do for the task and periodically extends the task's deadline in the meantime.
+// work runs the given handler for the task, and periodically extends the task's deadline until the
+// handler returns.
 func (t *Task) work(ctx context.Context, do func(context.Context, *Task) error) error {
 	mine, cancel := context.WithCancel(ctx)
 	var keeping sync.WaitGroup
@@ -179,9 +180,9 @@ func (j *Jobs) Do(ctx context.Context, task []byte) ([]byte, error) {
 	return result, j.Forget(ctx, id)
 }
 
-// Work processes jobs one at a time until ctx is done; see [Queue.Work]. The value that do returns
-// becomes the job's result. If several workers believe that they hold a job, only one can complete
-// it.
+// Work calls the handler, do, for one job at a time until ctx is done; see [Queue.Work]. The
+// handler's return value becomes the job's result. If several workers believe that they hold a job,
+// only one can complete it.
 func (j *Jobs) Work(ctx context.Context, do func(ctx context.Context, task []byte) ([]byte, error)) error {
 	return j.queue.work(ctx, func(ctx context.Context, t *Task) error {
 		result, err := do(ctx, t.Body)

@@ -58,7 +58,8 @@ type dispenser struct {
 	next, end int // The unused part of the reserved block.
 }
 
-// lead campaigns for leadership and enables issuing while this instance is the leader.
+// lead campaigns for leadership, and lets this instance issue ticket numbers for as long as it is
+// the leader.
 func (m *dispenser) lead() {
 	set := func(leads bool) {
 		m.mu.Lock()

@@ -35,8 +35,9 @@ type Options struct {
 	Hypervisors hypervisor.Registry
 	Transport   machine.Transport
 	Now         func() time.Time
-	// Tick is the maximum interval between passes, which bounds the delay of time-driven work. It
-	// is also the interval at which guest status is polled. Zero means one second.
+	// Tick is the maximum interval between reconcile passes, so it bounds the delay of work that is
+	// triggered by time instead of by a change. It is also the interval at which guest status is
+	// polled. Zero means one second.
 	Tick time.Duration
 	// StartLimit is the maximum number of concurrent guest starts. Zero means no limit.
 	StartLimit int
@@ -48,8 +49,9 @@ type Options struct {
 // Gate decides whether this server may start workloads.
 type Gate interface {
 	// Allowed reports whether the server currently holds its lease and the given catalog revision
-	// was read after the lease was granted. A server that lost its lease must not act on stale
-	// state, because its machines may be running elsewhere.
+	// was read after the lease was granted. The second check is needed because state that was read
+	// earlier may be stale: while the server had no lease, its machines may have been started
+	// elsewhere.
 	Allowed(revision int64) bool
 }
 

@@ -35,7 +35,8 @@ func (a *Agent) Awaits(ctx context.Context, fromServerID, guestID string) error 
 	return a.machines.Awaits(ctx, fromServerID, guestID)
 }
 
-// Connect attaches a volume on this server for a user. See volume.Reconciler.Connect.
+// Connect attaches a volume on this server for a client other than a machine, such as `argon volume
+// connect`. See volume.Reconciler.Connect.
 func (a *Agent) Connect(ctx context.Context, volumeID string) (*volume.Connection, error) {
 	return a.volumes.Connect(ctx, volumeID)
 }

@@ -57,8 +57,8 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 	}
 }
 
-// A guest that was stopped by a signal while the daemon was down is restarted like any other halted
-// guest.
+// If a guest's process was halted by a stop signal while the daemon was down, the next daemon
+// restarts the guest, as it would any other halted guest.
 func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
 	w := newTestCluster(t, "a")
 	w.create(1, "a")
@@ -154,7 +154,8 @@ func TestMachineStopStartRemove(t *testing.T) {
 	}
 }
 
-// A guest whose process was stopped by a signal is restarted, unless the process continues in time.
+// A guest whose process was halted by a stop signal is restarted, unless the process is continued
+// before the timeout.
 func TestHaltedGuestIsStartedAgain(t *testing.T) {
 	w := newTestCluster(t, "a")
 	w.create(1, "a")
@@ -269,8 +270,8 @@ func TestGuestThatHangsIsStopped(t *testing.T) {
 }
 
 // testForcedStop checks that an unresponsive guest is killed on a forced stop and after the stop
-// timeout. spoil makes the guest unresponsive, and begun blocks until the graceful stop has
-// started.
+// timeout. The spoil callback makes the guest unresponsive, and the begun callback blocks until the
+// graceful stop has started.
 func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*testCluster)) {
 	for name, change := range map[string]func(*argonv1.Machine){
 		"force stop":   func(m *argonv1.Machine) { m.Run.ForceStop = true },
@@ -303,8 +304,8 @@ func TestStaleGuestIsKilled(t *testing.T) {
 	m := w.waitRunning(0)
 	old := w.hosts[m.GetAssignment().GetServerId()]
 	guest := old.guest()
-	// The daemon hangs and its lease ends while its guests keep running. The supervisor would
-	// normally kill them; this tests the last line of defense.
+	// The daemon hangs and its lease expires while its guests keep running. The supervisor would
+	// normally kill the guests. This test checks the fallback for when it does not.
 	old.crash()
 	if _, err := w.cli.Revoke(t.Context(), old.lease); err != nil {
 		t.Fatal(err)
@@ -419,7 +420,8 @@ func TestConnect(t *testing.T) {
 		again.Close()
 	}
 	w.until("attached", func(st *catalog.State) bool { return st.Volumes.Get("v").GetAttachment().GetServerId() == "a" })
-	// The other server must see the attachment before it can refuse.
+	// Server b can refuse the connection only after its catalog view shows the attachment on server
+	// a.
 	w.hosts["b"].catchUp()
 	if _, err := w.hosts["b"].agent.Connect(t.Context(), "v"); err == nil || !strings.Contains(err.Error(), "attached on server a") {
 		t.Errorf("connect on two servers: %v", err)
@@ -512,7 +514,7 @@ func TestConnectWhileDetaching(t *testing.T) {
 	}
 }
 
-// waitingContext closes waiting when a caller first selects on Done.
+// waitingContext is a context that closes its waiting channel when a caller first selects on Done.
 type waitingContext struct {
 	context.Context
 	waiting chan struct{}
@@ -524,8 +526,8 @@ func (c *waitingContext) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
-// A volume that is attached only for maintenance, such as a long scrub, is released when another
-// server wants to connect it. Maintenance resumes afterwards.
+// A volume that is attached only for background work, such as a long scrub, is released when
+// another server wants to connect it. The background work resumes afterwards.
 func TestMaintenanceYieldsToConnect(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
@@ -633,8 +635,9 @@ func (w *testCluster) waitEvacuated(server string) *catalog.State {
 	return st
 }
 
-// The test evacuates servers that hold a replica of a running machine's disk: first another server,
-// which must not affect the machine, then the machine's own.
+// The test evacuates two servers that hold replicas of a running machine's disk. The first does not
+// run the machine, so its evacuation must not affect the machine. The second is the server that
+// runs the machine.
 func TestEvacuationOfADiskInUse(t *testing.T) {
 	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")

@@ -28,8 +28,9 @@ func TestShutDown(t *testing.T) {
 	w.until("running again", func(*catalog.State) bool { return w.guests() == 1 })
 }
 
-// A stopping server that has no machines first hands its vote over to another server. It then
-// records an event about any risk that remains, such as a volume with no in-sync replica elsewhere.
+// A stopping server that has no machines first waits for another server to replace it as a voter.
+// It then records an event about any risk that remains, such as a volume with no in-sync replica
+// elsewhere.
 func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	setRole := func(id string, role argonv1.VoterRole) {
@@ -58,8 +59,8 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	setRole("b", argonv1.VoterRole_VOTER_ROLE_VOTER)
 	setRole("a", argonv1.VoterRole_VOTER_ROLE_CLIENT)
 	<-left
-	// If Leave had not waited for the vote handover, the event would mention the loss of quorum
-	// first.
+	// If Leave had not waited for another server to become the voter, the event would mention the
+	// loss of quorum first.
 	if got, want := w.awaitEvent("server", "a", "unsafe-shutdown"), "the server is stopping although volume v has no in-sync replica on another active server"; got != want {
 		t.Errorf("event message = %q, want %q", got, want)
 	}

@@ -48,8 +48,9 @@ func TestUnrelatedChangesTriggerNoPass(t *testing.T) {
 	for n, before := 2, a.passes.Load(); a.passes.Load() < before+3; n++ {
 		change("m", n) // Repeat until the agent has adopted its guest and reacts to each change.
 	}
-	// Jobs that are left from the agent's start also trigger passes, so measure again until they
-	// have finished. An agent that reacts to the other machine fails every round.
+	// Jobs that are still running from the agent's startup also trigger passes, so repeat the
+	// measurement until they have finished. Repeating cannot hide a bug: an agent that reacts to
+	// the other server's machine fails every round.
 	var counts []int64
 	for range 20 {
 		before := a.passes.Load()

@@ -239,8 +239,8 @@ func TestMigrationRefusedByTarget(t *testing.T) {
 	w.awaitMachineEvent("machine-migration-failed")
 }
 
-// A migration that the target refuses counts as a failed migration of the source server's drain.
-// Otherwise the drain would retry it forever.
+// If a drain requests a migration and the target server refuses it, the drain sees it as a failed
+// migration. Otherwise the drain would retry it forever.
 func TestRefusedMigrationCountsForTheDrain(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")

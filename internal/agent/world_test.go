@@ -167,7 +167,7 @@ func (w *testCluster) until(what string, ok func(*catalog.State) bool) *catalog.
 	return w.catalog.Until(what, ok)
 }
 
-// waitRunning waits until the machine is running in an epoch later than after.
+// waitRunning waits until the machine is running in an epoch greater than the given one.
 func (w *testCluster) waitRunning(after uint64) *argonv1.Machine {
 	w.t.Helper()
 	return w.until("running", func(st *catalog.State) bool {
@@ -442,9 +442,9 @@ func (r *fakeReplicas) RemoveLeftover(l replica.Leftover) error {
 	return nil
 }
 
-// contents describes a simulated replica. base is the number of Flatten calls left until the
-// replica no longer needs its base, and toCompact is the number of Compact calls left until the
-// space of its deleted snapshots is reclaimed.
+// contents describes a simulated replica. Its base field counts the Flatten calls that remain until
+// the replica no longer needs its base. Its toCompact field counts the Compact calls that remain
+// until the space of its deleted snapshots is reclaimed.
 type contents struct {
 	inUse     uint32 // a snapshot that cannot be deleted
 	base      int

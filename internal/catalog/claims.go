@@ -11,21 +11,25 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file implements the unique values, other than names, that records claim: addresses and
-// network numbers. Each claim is a key under uniquePrefix whose value is the record's ID. It is
-// created and deleted with the record. Only PutMachine and PutNetwork change it in between.
+// This file implements claims, by which a record reserves a unique value other than its name: an
+// address or a network number. Each claim is a key under uniquePrefix whose value is the record's
+// ID. The key is created and deleted with the record. Only PutMachine and PutNetwork change a
+// record's claims in between.
 //
 // Two concurrent calls that claim the same value conflict on the key. One of them gets ErrConflict,
-// as for a record, and retries from a state that includes the other's claim.
+// as it would for a conflict on a record, and retries from a state that includes the other's claim.
 
-// claims describes the claims of one record kind. Any of the functions may be nil.
+// claims describes which unique values, such as addresses, the records of one kind reserve. Any of
+// the functions may be nil.
 type claims[T any] struct {
-	// own returns the keys that a record claims, relative to uniquePrefix.
+	// own returns the keys of the unique values that a record reserves, relative to uniquePrefix.
 	own func(T) []string
-	// needs returns the keys of the records that must exist for a record to be created.
+	// needs returns the keys of a record's prerequisites: other records that must exist before it
+	// can be created.
 	needs func(T) []string
-	// usedBelow returns the prefix under which dependent records hold claims. The record cannot be
-	// deleted while any key exists there.
+	// usedBelow returns the key prefix under which other records reserve values that belong to this
+	// record, such as the addresses in a network. The record cannot be deleted while any key exists
+	// there.
 	usedBelow func(T) string
 }
 
@@ -92,8 +96,8 @@ func floatingIPClaims() claims[*argonv1.FloatingIP] {
 	}
 }
 
-// changeClaims adds to c the operations that acquire a record's claims on creation, or release them
-// on deletion.
+// changeClaims adds to c the operations that reserve a record's unique values, such as addresses,
+// on creation, or release them on deletion.
 func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
 		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), noPrefix: true, refused: conflict})
@@ -106,7 +110,8 @@ func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	}
 }
 
-// claimed holds the keys that one record claims and depends on. See claims.
+// claimed holds the keys of the unique values that one record reserves, and the keys of the records
+// that it depends on. See the claims type.
 type claimed struct{ own, needs []string }
 
 func (t descriptor[T]) claimed(r T) (has claimed) {
@@ -119,7 +124,8 @@ func (t descriptor[T]) claimed(r T) (has claimed) {
 	return has
 }
 
-// claim adds the operations that acquire a record's new claims and release its old ones.
+// claim adds the operations that reserve a record's new unique values, such as addresses, and
+// release its old ones.
 func (c *change) claim(id string, has, had claimed) {
 	for _, key := range has.needs {
 		if !slices.Contains(had.needs, key) {

@@ -28,13 +28,14 @@ type contentPart struct {
 	id string
 	// data is the content, or nil if the record only refers to it.
 	data []byte
-	// previousID is the content ID that the record referred to before, or empty if the ID has not
-	// changed.
+	// previousID is the ID of the content blob that the record referred to before this change. It
+	// is empty if the ID has not changed.
 	previousID string
 }
 
 // StripCloudInit returns a copy of b in its stored form, with the large fields replaced by their
-// checksum. Two results are equal only if the full configurations are. It returns nil for nil.
+// checksum. Two stripped copies are equal only if the full configurations are equal. It returns nil
+// if b is nil.
 func StripCloudInit(b *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 	b = proto.CloneOf(b)
 	_, err := extractContent(b)
@@ -103,7 +104,8 @@ func contentRefKey(id, recordKey string) string {
 	return contentOfPrefix + id + "/" + strings.TrimPrefix(recordKey, statePrefix)
 }
 
-// contentChanges collects the content operations of one transaction.
+// contentChanges collects one transaction's operations on content blobs, which hold cloud-init data
+// outside the records.
 type contentChanges struct {
 	ops []clientv3.Op
 	// written holds the IDs of the content blobs that the transaction writes. needed holds the IDs
@@ -137,8 +139,8 @@ func contentChangesOf(changes []change) contentChanges {
 	return p
 }
 
-// guards returns the conditions that every content blob that the transaction refers to, but does
-// not write, already exists.
+// guards returns transaction preconditions. They require a content blob to exist already if the
+// transaction refers to it without writing it.
 func (p contentChanges) guards() []guard {
 	var all []guard
 	for id := range p.needed {
@@ -180,7 +182,7 @@ func (s *Store) SweepContent(ctx context.Context, st *State) error {
 			used[id] = true
 			continue
 		}
-		// Keep the reference if the record has changed since st.
+		// Keep the reference if the record has changed since the snapshot st was taken.
 		same := clientv3.Compare(clientv3.ModRevision(statePrefix+record), "=", revision)
 		if _, err := s.etcd.Txn(ctx, []clientv3.Cmp{same}, []clientv3.Op{clientv3.OpDelete(string(kv.Key))}, nil); err != nil {
 			return fmt.Errorf("catalog: delete reference from %s to cloud-init content %s: %w", record, id, err)

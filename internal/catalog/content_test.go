@@ -91,7 +91,8 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 		t.Fatal(err)
 	}
 	has(c.GetMachine(), userData("a"))
-	// A machine can return to its earlier content, which creates a new reference.
+	// A machine can go back to its earlier cloud-init data, which creates a new reference to that
+	// data.
 	a = get(a)
 	a.Spec.CloudInit = c.GetMachine().GetSpec().GetCloudInit()
 	put(a)
@@ -123,7 +124,8 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	}
 }
 
-// If a stored record has its content inline, the next update moves the content out.
+// If a stored record has its cloud-init data inline, the next update moves that data to a separate
+// key.
 func TestInlineContentIsMigrated(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()

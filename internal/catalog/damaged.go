@@ -8,10 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A record that cannot be decoded does not stop a view. The state keeps the last readable version
-// at its old revision, so every write that is planned from it fails with ErrConflict. If there is
-// no such version, a placeholder stands in for the kinds whose absence would trigger a failover
-// or a cleanup.
+// A View keeps running when a record cannot be decoded. Its state keeps the last readable version
+// of the record at its old revision, so every write that is based on that version fails with
+// ErrConflict. If there is no readable version, and a missing record of that kind would trigger a
+// failover or a cleanup, the state holds a placeholder instead.
 
 // markDamaged records whether a record is damaged. States share the set, so it is copied on write.
 func (st *State) markDamaged(r Ref, damaged bool) {
@@ -49,7 +49,8 @@ func leasePlaceholder(meta *argonv1.Meta) *argonv1.Lease {
 	return &argonv1.Lease{ServerId: meta.GetId()}
 }
 
-// keepReadable copies the readable versions of damaged records from an earlier state, which may be nil.
+// keepReadable copies the last decodable version of each damaged record from an earlier state,
+// which may be nil.
 func (st *State) keepReadable(earlier *State) {
 	if earlier == nil || earlier.ScopeServerID != "" {
 		return
@@ -61,7 +62,8 @@ func (st *State) keepReadable(earlier *State) {
 	}
 }
 
-// logDamaged logs the records that are damaged in next and were not in previous, which may be nil.
+// logDamaged logs the records that are damaged in the new state and were not damaged in the
+// previous state. The previous state may be nil.
 func (v *View) logDamaged(previous, next *State) {
 	for r := range next.Damaged {
 		if previous != nil {

@@ -32,8 +32,8 @@ type descriptor[T Record] struct {
 	created func(T) int64
 	// setRevisions sets the modification and creation revisions, if the kind has them.
 	setRevisions func(r T, changed, created int64)
-	// cloudInit returns the part of a record whose content is stored separately. It is nil for
-	// kinds without one.
+	// cloudInit returns a record's cloud-init configuration, whose large fields are stored under a
+	// separate key. It is nil for kinds that have no such configuration.
 	cloudInit func(T) *argonv1.CloudInit
 	claims    claims[T]
 	// records returns a state's records of this kind. linksOf returns a record's links: the keys
@@ -43,10 +43,11 @@ type descriptor[T Record] struct {
 
 	// transactional is set if records can be written in a Txn.
 	transactional bool
-	// leaf is set if a record never brings other records into a server's filtered view.
+	// leaf is set if sending a record of this kind to a server never requires sending other records
+	// with it.
 	leaf bool
-	// isGlobal reports whether a record is in every server's filtered view, and globalIDs lists
-	// those records without a scan. Both may be nil.
+	// isGlobal reports whether a record is sent to every server, including those that hold only
+	// part of the catalog. globalIDs lists such records without a scan. Both may be nil.
 	isGlobal  func(st *State, id string, r T) bool
 	globalIDs func(*State) iter.Seq[string]
 	privacy   privacy[T]
@@ -54,19 +55,23 @@ type descriptor[T Record] struct {
 	placeholder func(*argonv1.Meta) T
 }
 
-// privacy describes the private fields of a kind. It is zero for a kind that has none.
+// privacy describes the private fields of a record kind, which are those that may hold credentials.
+// It is the zero value for a kind that has none.
 type privacy[T Record] struct {
-	// hidden reports whether a server may not read the private fields of a record in its filtered
-	// view. If it is nil, a server may read every record in its view.
+	// hidden reports whether a record's private fields (those that may hold credentials) must be
+	// withheld from a server. If hidden is nil, a server can read every record that it receives in
+	// full.
 	hidden func(st *State, serverID string, r T) bool
 	// redact clears the private fields.
 	redact func(T)
-	// disable marks a workload as stopped if it cannot run without its private fields. It is called
-	// before redact when a redacted copy of the catalog is made. It may be nil.
+	// disable marks a workload as stopped if it cannot run without the fields that redaction
+	// removes. When a redacted copy of the catalog is made, disable is called before the redact
+	// function. It may be nil.
 	disable func(T)
 }
 
-// global puts the records that match into every server's filtered view.
+// global declares that the matching records are sent to every server, including those that hold
+// only part of the catalog.
 func (t descriptor[T]) global(match func(*State, string, T) bool, ids func(*State) iter.Seq[string]) descriptor[T] {
 	t.isGlobal, t.globalIDs = match, ids
 	return t
@@ -87,7 +92,8 @@ func (t descriptor[T]) withPlaceholder(placeholder func(*argonv1.Meta) T) descri
 	return t
 }
 
-// in declares the field of State that holds the records, and their index entries.
+// in declares which field of State holds the records, and which function returns a record's index
+// keys.
 func (t descriptor[T]) in(records func(*State) *Records[T], linksOf func(T) []string) descriptor[T] {
 	t.records, t.linksOf = records, linksOf
 	return t
@@ -146,28 +152,30 @@ type kind interface {
 	// describes reports whether r is of this kind. The other methods that take a record require it
 	// to be of this kind.
 	describes(r Record) bool
-	// find returns the state's record with the ID of r, or a nil pointer of its type.
+	// find returns the record in st that has the same ID as r. If there is none, it returns a nil
+	// pointer of r's type.
 	find(st *State, r Record) Record
-	// inEveryView reports whether a record is in every server's filtered view, and
-	// addGlobal adds all such records to refs.
+	// inEveryView reports whether a record is sent to every server, including those that hold only
+	// part of the catalog. addGlobal adds all such records to refs.
 	inEveryView(st *State, id string, r Record) bool
 	addGlobal(st *State, refs map[Ref]struct{})
-	// hides reports whether r has private fields that a server may not read.
+	// hides reports whether r has private fields, such as credentials, that must be withheld from a
+	// server.
 	hides(st *State, serverID string, r Record) bool
 	// redacted returns a copy of r without its private fields. If disable is set, it first applies
 	// privacy.disable.
 	redacted(r Record, disable bool) Record
 	// putPlaceholder adds the substitute for a damaged record, if the kind has one.
 	putPlaceholder(st *State, meta *argonv1.Meta)
-	// initRecords initializes st's records of this kind as a clone of from's, or as empty if from
-	// is nil.
+	// initRecords initializes the records of this kind in st. It clones them from the state "from",
+	// or leaves them empty if that state is nil.
 	initRecords(st, from *State)
-	// relink rebuilds the link index of a state's records.
+	// relink rebuilds the secondary index of a state's records.
 	relink(st *State)
 	// apply applies the change of one key.
 	apply(st *State, put bool, id string, kv *mvccpb.KeyValue) error
-	// record returns the record with the given ID, or nil if there is none. links returns that
-	// record's links.
+	// record returns the record with the given ID, or nil if there is none. The links method
+	// returns that record's secondary index keys.
 	record(st *State, id string) proto.Message
 	links(st *State, id string) []string
 	// copyRecord copies a record from another state, if that state has it.
@@ -176,8 +184,8 @@ type kind interface {
 	decodeValue(value []byte) (Record, error)
 	// take stores a record that was received from another server, or deletes it if value is nil.
 	take(st *State, id string, value []byte) error
-	// changeOf returns the change that applies a verb to a record. ok is false if the record is of
-	// another kind.
+	// changeOf returns the transaction change that creates, updates or deletes a record, as
+	// selected by v. ok is false if the record is of another kind.
 	changeOf(r Record, v verb) (c change, ok bool, err error)
 }
 
@@ -332,7 +340,8 @@ func (t descriptor[T]) changeOf(r Record, v verb) (c change, ok bool, err error)
 	return c, true, err
 }
 
-// changeOf returns the change that applies a verb to a record of any kind.
+// changeOf returns the transaction change that creates, updates or deletes a record of any kind, as
+// selected by v.
 func changeOf(r Record, v verb) (change, error) {
 	for _, k := range txnKinds {
 		if c, ok, err := k.changeOf(r, v); ok {

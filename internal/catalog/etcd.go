@@ -43,10 +43,10 @@ func (e etcd) Delete(ctx context.Context, key string, opts ...clientv3.OpOption)
 	return err
 }
 
-// Txn runs the operations in then if the guards hold, and the reads in otherwise if they do not. If
-// a voter stopped during an earlier attempt, that attempt may have been applied and be the reason
-// that the guards do not hold. In that case the error is ErrIndeterminate and the response contains
-// the reads.
+// Txn runs the "then" operations if the guards hold, and the "otherwise" reads if they do not. If a
+// voter stopped during an earlier attempt, that attempt may have been applied, which would make the
+// guards fail on the retry. In that case the error is ErrIndeterminate and the response contains
+// the results of the reads.
 func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []clientv3.Op) (res *clientv3.TxnResponse, err error) {
 	interrupted, err := retryStopped(ctx, func(ctx context.Context) (err error) {
 		res, err = e.Client.Txn(ctx).If(guards...).Then(then...).Else(otherwise...).Commit()

@@ -16,7 +16,7 @@ var ErrCursor = errors.New("invalid event cursor")
 // position, because it is chosen before the event is written.
 type EventCursor struct {
 	revision int64
-	// id is the ID of the last event delivered at that revision, or "" for none.
+	// id is the ID of the last event delivered at the cursor's revision, or "" for none.
 	id string
 }
 

@@ -72,8 +72,8 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
 		return remote.AppendEvents(ctx, events)
 	}
-	// The sequence number is a revision from just before the write. Concurrently written events may
-	// be ordered either way.
+	// The sequence number in an event's ID is a catalog revision read just before the write. Events
+	// that are written concurrently may therefore be ordered either way.
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
 		return fmt.Errorf("catalog: get sequence number for event %s: %w", events[0].GetReason(), err)
@@ -122,7 +122,7 @@ func (e *Events) keyAt(revision int64) string {
 	return fmt.Sprintf("%s%016x", e.prefix, max(revision, 0))
 }
 
-// trim deletes the oldest events so that no more than most remain.
+// trim deletes the oldest events so that no more than the given number remain.
 func (e *Events) trim(ctx context.Context, most int64) error {
 	res, err := e.etcd.Get(ctx, e.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {
@@ -159,8 +159,8 @@ func (e *Events) List(ctx context.Context, limit int, of EventFilter) ([]*argonv
 
 // list is like List, but also returns the revision of the result.
 //
-// It reads backwards in growing steps so that a short list from a long history is cheap. For a
-// reverse sort, etcd would read the whole range.
+// It reads backwards in growing steps so that a short list from a long history is cheap. It does
+// not ask etcd for a reverse sort, because etcd would then read the whole range.
 func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []storedEvent, revision int64, err error) {
 	if limit <= 0 {
 		limit = MaxEvents
@@ -196,8 +196,8 @@ type storedEvent struct {
 
 func inCommitOrder(a, b storedEvent) int { return a.at.compare(b.at) }
 
-// decodeEvents decodes the events up to a revision that match the filter. A damaged event is
-// replaced by a warning about it.
+// decodeEvents decodes the events that match the filter and are no newer than the given revision. A
+// damaged event is replaced by a warning about it.
 func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []storedEvent {
 	var list []storedEvent
 	for _, kv := range kvs {
@@ -218,10 +218,10 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 	return list
 }
 
-// Watch passes the latest backlog events to a callback, and then each new event, in order. It runs
-// until ctx is done or the callback returns an error, which Watch returns. It waits while etcd is
-// unavailable. onStart, if not nil, is called once the backlog has been determined; an error from
-// it also ends the watch.
+// Watch passes recent events to a callback, as many as "backlog" specifies, and then each new
+// event, in order. It runs until ctx is done or the callback returns an error, which Watch returns.
+// It waits while etcd is unavailable. onStart, if not nil, is called once the backlog has been
+// determined; an error from it also ends the watch.
 func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart func() error, handle func(*argonv1.Event) error) error {
 	start := func(EventCursor) error {
 		if onStart == nil {
@@ -312,7 +312,8 @@ func (f *follower) run(ctx context.Context) error {
 		if err := followBackoff.Wait(ctx, failures); err != nil {
 			return err
 		}
-		// The missed history may have been compacted, in which case a watch cannot deliver it.
+		// Read the missed events directly, because a watch cannot deliver them if etcd has
+		// compacted that history.
 		if err := f.catchUp(ctx); err != nil {
 			return err
 		}
@@ -339,7 +340,8 @@ func (f *follower) watch(ctx context.Context) error {
 	return nil
 }
 
-// catchUp reads and delivers the events written since seen. It returns only errors from deliver.
+// catchUp reads and delivers the events written after revision f.seen. It returns only errors from
+// the deliver callback.
 func (f *follower) catchUp(ctx context.Context) error {
 	res, err := f.etcd.Get(ctx, f.prefix, clientv3.WithPrefix(), clientv3.WithMinModRev(f.seen+1))
 	if err != nil {

@@ -49,8 +49,8 @@ func (c *Changes) Add(later Changes) {
 	}
 }
 
-// Feed reports to one consumer of a view what has changed since its last call, so that the
-// consumer's work is proportional to the changes. It is safe for concurrent use.
+// Feed tells one consumer of a View which records have changed since the consumer last asked, so
+// that the consumer's work is proportional to the changes. It is safe for concurrent use.
 type Feed struct {
 	view *View
 	got  Changes // guarded by view.mu

@@ -29,10 +29,10 @@ const fileLockTimeout = 5 * time.Second
 // numbers and a separator.
 const revisionBytes = 8 + 1 + 8
 
-// ReadFile reads the records in an etcd snapshot without running etcd. last is the timestamp of the
-// latest event, by the emitting server's clock, or zero if there is none. It returns ErrNoCluster
-// or ErrSchema as Open does. ReadFile checks the file's structure but not its integrity, which is
-// the caller's responsibility.
+// ReadFile reads the records in an etcd snapshot without running etcd. It also returns the
+// timestamp of the latest event, by the emitting server's clock, or the zero time if there are no
+// events. It returns ErrNoCluster or ErrSchema as Open does. ReadFile checks the file's structure
+// but not its integrity, which is the caller's responsibility.
 func ReadFile(path string) (st *State, last time.Time, err error) {
 	return readFile(path, func(string) bool { return true })
 }
@@ -115,7 +115,8 @@ func HideSecrets(from, to string) (err error) {
 	if err != nil {
 		return err
 	}
-	// The freed pages still contain the secrets. Compaction copies only live data.
+	// The database's freed pages still contain the secrets, so make the copy by compaction, which
+	// copies only live data.
 	if err := errors.Join(bbolt.Compact(dst, src, compactTxnBytes), dst.Close()); err != nil {
 		return err
 	}
@@ -139,8 +140,8 @@ func hideSecrets(tx *bbolt.Tx) error {
 		}
 		key := string(kv.Key)
 		if strings.HasPrefix(key, contentPrefix) || strings.HasPrefix(key, contentOfPrefix) {
-			// An empty content value would be mistaken for the real one when the same data is
-			// stored again.
+			// Delete the cloud-init content blob instead of emptying it. If the same data were
+			// stored again later, the empty blob would be mistaken for that data.
 			rewritten[string(at)] = nil
 			return nil
 		}
@@ -193,7 +194,8 @@ func appendSum(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// latest returns the latest value of each wanted key that has not been deleted.
+// latest returns the latest value of each key that satisfies the "wanted" predicate and has not
+// been deleted.
 func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.KeyValue, revision int64, err error) {
 	if _, err := os.Stat(path); err != nil { // bbolt would create a missing file
 		return nil, 0, err
@@ -231,10 +233,10 @@ func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.K
 	return kvs, revision, errors.Join(err, db.Close())
 }
 
-// StartIncarnation converts the catalog for a new incarnation of the cluster, which starts with one
-// server and has a new CA. c replaces the cluster record, key is stored as the secret keyName, and
-// own is that server's record. Leases, tokens and the client certificates that the old CA issued
-// are deleted. The other servers keep their records and count as lost.
+// StartIncarnation converts the catalog for a recovered cluster, which starts with one server and
+// has a new CA. c replaces the cluster record, key is stored as the secret named keyName, and "own"
+// is the record of that one server. Leases, tokens and the client certificates that the old CA
+// issued are deleted. The other servers keep their records and count as lost.
 func (s *Store) StartIncarnation(ctx context.Context, c *argonv1.Cluster, keyName string, key []byte, own *argonv1.Server) error {
 	value, err := proto.Marshal(c)
 	if err != nil {

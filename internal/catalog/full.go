@@ -19,8 +19,8 @@ func errFull() error {
 }
 
 // smallGrowth is the number of bytes by which a record may still grow when the catalog is full. It
-// is enough for a change of desired state, such as a removal request. It would take millions of
-// such changes to exhaust the space reserved for them.
+// is enough for a change of desired state, such as a removal request. Space is reserved for these
+// small changes, and it would take millions of them to exhaust it.
 const smallGrowth = 64
 
 // SetFull marks the catalog as full or not full. A full catalog rejects new records, new content,

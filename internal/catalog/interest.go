@@ -11,9 +11,10 @@ type Interest struct {
 // NewInterest returns an Interest whose first call to Concerned reports true.
 func NewInterest(serverID string) *Interest { return &Interest{serverID: serverID} }
 
-// Concerned reports whether the changes that produced st are relevant to the server: changes to
-// records in its scope, to the cluster settings, or to leases. The cost is linear in the number of
-// changes and, if they affect the scope, in the size of the scope.
+// Concerned reports whether the changes that produced st are relevant to the server. A change is
+// relevant if it affects the cluster settings, a lease, or the server's scope (the records that its
+// workloads and storage depend on). The cost is linear in the number of changes and, if they affect
+// the scope, in the size of the scope.
 func (i *Interest) Concerned(st *State, changes Changes) bool {
 	if i.scope.st == nil || changes.All || i.scope.changedBy(st, changes) {
 		i.scope = computeScope(st, i.serverID, nil)

@@ -27,8 +27,9 @@ func event(put bool, key, value string, revision int64) *clientv3.Event {
 	return &clientv3.Event{Type: t, Kv: &mvccpb.KeyValue{Key: []byte(key), Value: []byte(value), ModRevision: revision}}
 }
 
-// A lagging watch receives changes in batches whose header has etcd's latest revision. The view's
-// revision must be that of the last applied change.
+// A lagging watch receives changes in batches, and each batch's header carries etcd's latest
+// revision. The view must ignore that header and use the revision of the last change that it
+// applied.
 func TestRevisionIsWhatWasApplied(t *testing.T) {
 	v := NewView(NewStore(nil), slog.New(slog.DiscardHandler))
 	st := stateAt(3)
@@ -366,7 +367,8 @@ func TestWatchReturnsCallbackError(t *testing.T) {
 }
 
 // A failed watch causes a full reload only if the watch cannot be resumed. Reloading after every
-// etcd election would put load on the voters just when servers urgently need to renew their leases.
+// etcd leader election would put load on the voters just when servers urgently need to renew their
+// leases.
 func TestReloadAfterWatchFailure(t *testing.T) {
 	for name, tt := range map[string]struct {
 		last   clientv3.WatchResponse

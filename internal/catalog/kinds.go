@@ -4,9 +4,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file declares each record kind once. A descriptor determines how records are stored and
-// indexed, which servers receive them, and which fields are private. A new kind needs a constant,
-// a descriptor and an entry in kinds, and a field in State. CONTRIBUTING.md lists the other steps.
+// This file declares each record kind once. A kind's descriptor determines how its records are
+// stored and indexed, which servers receive them, and which fields are private. A new kind needs a
+// constant, a descriptor, an entry in the "kinds" variable, and a field in State. CONTRIBUTING.md
+// lists the other steps.
 
 // These are the kinds of records in a State.
 const (
@@ -100,7 +101,8 @@ var (
 		setRevisions: func(r *argonv1.ClientCertificate, changed, _ int64) { r.Revision = changed },
 	}.in(func(st *State) *Records[*argonv1.ClientCertificate] { return &st.Clients }, nil).
 		global(always, clientIDs)
-	// tokens have no names, and their issuers choose their IDs. They are not part of a State.
+	// tokens describes join token records. A token has no name, and its issuer chooses its ID.
+	// Tokens are not part of a State.
 	tokens = descriptor[*argonv1.Token]{
 		kind:          "token",
 		prefix:        tokensPrefix,
@@ -124,7 +126,8 @@ var (
 		global(isVoterLease, linkedIDs(func(st *State) *Records[*argonv1.Server] { return &st.Servers }, linkEtcdMember)).
 		asLeaf().
 		withPlaceholder(leasePlaceholder)
-	// volumeStatus has no revision because only a volume's primary writes it.
+	// volumeStatus records need no revision to detect conflicting writes, because only a volume's
+	// primary writes them.
 	volumeStatus = descriptor[*argonv1.VolumeStatus]{
 		kind:         KindVolumeStatus,
 		prefix:       statePrefix + KindVolumeStatus + "/",
@@ -133,7 +136,8 @@ var (
 		setRevisions: func(*argonv1.VolumeStatus, int64, int64) {},
 	}.in(func(st *State) *Records[*argonv1.VolumeStatus] { return &st.VolumeStatus }, nil).
 		asLeaf()
-	// usage has no revision because only the server that it describes writes it.
+	// usage records need no revision to detect conflicting writes, because each server writes only
+	// its own.
 	usage = descriptor[*argonv1.Usage]{
 		kind:         KindUsage,
 		prefix:       statePrefix + KindUsage + "/",

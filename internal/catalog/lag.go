@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// Lags reports whether this build deliberately delays its views (make test-lag). The delay exposes
-// code that assumes a view has applied a write by the time the writer gets its response. On an idle
-// host that assumption usually holds, so such code otherwise fails only about once in a hundred
-// runs.
+// Lags reports whether this build deliberately delays updates to catalog views (make test-lag). The
+// delay exposes code that wrongly expects a write to be visible in a view as soon as the write
+// returns. On an idle host the write usually is visible, so without the delay such code fails only
+// about once in a hundred runs.
 const Lags = true
 
 // lag delays one view.

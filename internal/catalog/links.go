@@ -13,7 +13,7 @@ import (
 // This file defines links, the secondary indexes that let a State answer queries without scanning
 // all records. A record's links are a function of that record alone.
 
-// These functions build the index keys of links.
+// These functions build the keys of the secondary indexes, which are called links.
 func toName(name string) string                  { return "name/" + name }
 func toServer(id string) string                  { return "server/" + id }
 func toVolume(id string) string                  { return "volume/" + id }
@@ -33,8 +33,8 @@ func toAddress(networkID, address string) string { return "address/" + networkID
 func toZone(zone string) string                  { return "zone/" + zone }
 func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
-// These links do not point to another record. Each one flags a condition that usually holds for few
-// records, so that those records can be found without a scan.
+// These index keys, unlike the others, do not point to another record. Each one flags a condition
+// that usually holds for few records, so that those records can be found without a scan.
 const (
 	moving         = "moving"
 	migrating      = "migrating"
@@ -177,7 +177,7 @@ func appLinks(g *argonv1.App) []string {
 
 func secretLinks(s *argonv1.Secret) []string { return []string{toName(s.GetMeta().GetName())} }
 
-// usedSecrets returns one link for each distinct secret that a machine or app instance uses.
+// usedSecrets returns one index key for each distinct secret that a machine or app instance uses.
 func usedSecrets(s *argonv1.MachineSpec) (links []string) {
 	for _, use := range s.GetContainer().GetSecrets() {
 		if link := toSecret(use.GetName()); !slices.Contains(links, link) {
@@ -331,8 +331,8 @@ func (st *State) VolumesMoving() iter.Seq[*argonv1.Volume] { return st.Volumes.L
 // ImagesMoving yields the images that have a copy being moved to another server.
 func (st *State) ImagesMoving() iter.Seq[*argonv1.Image] { return st.Images.Linked(moving) }
 
-// VolumesUnsettled yields the volumes, other than those in VolumesMoving, that have a replica out
-// of sync or being deleted.
+// VolumesUnsettled yields the volumes that have a replica that is out of sync or being deleted. It
+// excludes the volumes that VolumesMoving yields.
 func (st *State) VolumesUnsettled() iter.Seq[*argonv1.Volume] { return st.Volumes.Linked(unsettled) }
 
 // VolumesToScrub yields the volumes with a scrub requested or in progress.
@@ -358,8 +358,8 @@ func (st *State) CheckpointsOf(machineID string) iter.Seq[*argonv1.Checkpoint] {
 	return st.Checkpoints.Linked(toMachine(machineID))
 }
 
-// CheckpointsWith yields the checkpoints that include a snapshot of a volume or store their memory
-// on it.
+// CheckpointsWith yields the checkpoints that use a volume, either through a snapshot of it or to
+// store the guest's memory.
 func (st *State) CheckpointsWith(volumeID string) iter.Seq[*argonv1.Checkpoint] {
 	return st.Checkpoints.Linked(toVolume(volumeID))
 }
@@ -384,7 +384,7 @@ func (st *State) ServersIn(zone string) iter.Seq[*argonv1.Server] {
 	return st.Servers.Linked(toZone(zone))
 }
 
-// NamedFrom yields the named records in name order, starting at name.
+// NamedFrom yields the records that have names, sorted by name and starting at the given name.
 func NamedFrom[T any](r *Records[T], name string) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		r.links.Ascend(toName(name), func(key string, v T) bool { return strings.HasPrefix(key, toName("")) && yield(v) })

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// queuedEvents is the capacity of the queue, and appendTimeout bounds how long one event may
-	// block the others.
+	// queuedEvents is the capacity of the queue. appendTimeout limits the time to write one event,
+	// during which the other events wait.
 	queuedEvents  = 256
 	appendTimeout = 10 * time.Second
 	// finalFlushTimeout bounds the time to flush the queue on shutdown.

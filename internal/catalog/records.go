@@ -16,8 +16,9 @@ import (
 type Records[T any] struct {
 	_    noCopy
 	byID btree.Map[string, T]
-	// links maps each link of each record (see linkKey) to the record itself. Looking the record up
-	// by ID each time would dominate the cost of planning.
+	// links is the secondary index. It maps each index key (see linkKey) to the record itself
+	// instead of to its ID, because looking the record up by ID each time would dominate the cost
+	// of planning.
 	links   btree.Map[string, T]
 	linksOf func(T) []string
 }
@@ -49,17 +50,19 @@ func (r *Records[T]) Values() iter.Seq[T] {
 	}
 }
 
-// Linked yields each record that has the given link, once.
+// Linked yields each record that is indexed under the given link, a secondary index key. No record
+// is yielded twice.
 func (r *Records[T]) Linked(to string) iter.Seq[T] { return r.linkedFrom(linkKey(to, "")) }
 
-// linkedFrom yields the records of all link keys with the given prefix.
+// linkedFrom yields the records whose secondary index keys start with the given prefix.
 func (r *Records[T]) linkedFrom(from string) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		r.links.Ascend(from, func(key string, v T) bool { return strings.HasPrefix(key, from) && yield(v) })
 	}
 }
 
-// linkKey returns the key in links for one link of a record. A link must not contain a zero byte.
+// linkKey returns the key in the Records.links index that associates a link with a record ID. A
+// link must not contain a zero byte.
 func linkKey(to, id string) string { return to + "\x00" + id }
 
 // Put adds a record or replaces the one with the same ID. Put and Delete must not be called during

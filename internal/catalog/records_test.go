@@ -10,8 +10,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// TestStatesAreImmutable compares a series of states, each cloned from the previous one, with plain
-// maps. The link index must be correct, and earlier states must not change.
+// TestStatesAreImmutable builds a series of states, each cloned from the previous one, and checks
+// them against a model made of plain maps. The secondary index must be correct, and earlier states
+// must not change.
 func TestStatesAreImmutable(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"})

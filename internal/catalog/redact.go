@@ -10,8 +10,8 @@ import (
 // variables, command lines, URLs and sealed secrets. A server that holds only a part of the
 // catalog receives them for its own workloads only (docs/decisions/0066).
 
-// Visible returns a machine, checkpoint, app or image as a server may read it. The result is r
-// itself if nothing has to be removed, and a copy otherwise.
+// Visible returns a machine, checkpoint, app or image without the fields that the given server is
+// not allowed to read. The result is r itself if nothing has to be removed, and a copy otherwise.
 func (st *State) Visible(serverID string, r Record) Record {
 	if st.hides(serverID, r) {
 		return redacted(r)
@@ -19,7 +19,8 @@ func (st *State) Visible(serverID string, r Record) Record {
 	return r
 }
 
-// hides reports whether a record has private fields that a server may not read.
+// hides reports whether a record has private fields, such as credentials, that must be withheld
+// from a server.
 func (st *State) hides(serverID string, r Record) bool {
 	k := kindOfRecord(r)
 	return k != nil && k.hides(st, serverID, r)
@@ -46,8 +47,8 @@ func AssignedTo(m *argonv1.Machine, serverID string) bool {
 	return serverID != "" && (a.GetServerId() == serverID || a.GetMigration().GetToServerId() == serverID)
 }
 
-// UsesCheckpoint reports whether a machine assigned to a server owns a checkpoint or is waiting to
-// resume from it.
+// UsesCheckpoint reports whether the given server is assigned a machine that either owns checkpoint
+// c or is waiting to resume from it.
 func (st *State) UsesCheckpoint(serverID string, c *argonv1.Checkpoint) bool {
 	if AssignedTo(st.Machines.Get(c.GetMachineId()), serverID) {
 		return true
@@ -107,9 +108,10 @@ func redactSpec(s *argonv1.MachineSpec) {
 	}
 }
 
-// redactedForCopy is like redacted, for a copy of the catalog. If redaction removes a workload's
-// command line or environment, the workload is also marked as stopped, so that a cluster recovered
-// from the copy does not run it with an incomplete configuration.
+// redactedForCopy is like the redacted function, but is used to make a copy of the catalog. If
+// redaction removes a workload's command line or environment, the workload is also marked as
+// stopped, so that a cluster recovered from the copy does not run it with an incomplete
+// configuration.
 func redactedForCopy(r Record) Record { return kindOfRecord(r).redacted(r, true) }
 
 func disableMachine(r *argonv1.Machine) {

@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Remote is the catalog as a confined server reaches it: through typed calls that a voter
+// Remote is a confined server's interface to the catalog. It consists of typed calls that a voter
 // validates (docs/decisions/0066). Its methods return this package's errors.
 type Remote interface {
 	// Revision returns the catalog's newest revision.
@@ -37,7 +37,8 @@ type Remote interface {
 // existing record.
 var errUpdatesOnly = errors.New("a server without the vote role can only update existing records in the catalog, not create or delete them")
 
-// remote returns the typed calls to use in place of etcd, or nil if this server is not confined.
+// remote returns the Remote through which a confined server accesses the catalog instead of using
+// etcd. It returns nil if this server is not confined.
 func (e etcd) remote() Remote {
 	if e.confined == nil {
 		return nil
@@ -75,8 +76,8 @@ func commitRemote(ctx context.Context, remote Remote, changes []change) (int64, 
 	return revision, nil
 }
 
-// readRemoteSources returns the cluster record and the candidate catalog sources for a confined
-// server.
+// readRemoteSources returns the cluster record and the servers from which a confined server can
+// stream the catalog.
 func readRemoteSources(ctx context.Context, remote Remote) (*State, error) {
 	cluster, sources, err := remote.Sources(ctx)
 	if err != nil {

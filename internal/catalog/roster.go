@@ -30,8 +30,8 @@ func briefServer(s *argonv1.Server) *argonv1.Server {
 // omits, such as the load.
 func OnlyLoad(was, is *argonv1.Server) bool { return proto.Equal(briefServer(was), briefServer(is)) }
 
-// roster caches the encoded server summaries for all followers. The zero value is ready to use. It
-// is safe for concurrent use.
+// roster caches the encoded summaries of server records, for all servers that stream the catalog
+// from this one. The zero value is ready to use. It is safe for concurrent use.
 type roster struct {
 	mu sync.Mutex
 	of map[string]rosterEntry
@@ -60,8 +60,8 @@ func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, e
 	return told, nil
 }
 
-// knownServers describes the server records that a partial state already holds, so that the next
-// catalog source need not resend them. It returns nil for a full state.
+// knownServers describes the server records that st already holds, so that the next server to
+// stream the catalog to this one need not resend them. It returns nil if st holds the full catalog.
 func (st *State) knownServers() *argonv1.KnownServers {
 	if st == nil || st.ScopeServerID == "" {
 		return nil
@@ -69,8 +69,8 @@ func (st *State) knownServers() *argonv1.KnownServers {
 	return &argonv1.KnownServers{Revision: st.Revision, Count: uint32(st.Servers.Len())}
 }
 
-// knownServersExist reports whether none of the known servers has been removed. st must be at least
-// as new as known.
+// knownServersExist reports whether every server that "known" describes still exists in st. The
+// state must be at least as new as that description.
 func knownServersExist(known *argonv1.KnownServers, st *State) bool {
 	if known == nil {
 		return false
@@ -84,7 +84,8 @@ func knownServersExist(known *argonv1.KnownServers, st *State) bool {
 	return left == known.GetCount()
 }
 
-// otherServers returns the server records for a follower's initial update.
+// otherServers returns the server records to include in the first update to a server that streams
+// the catalog from this one.
 func (p *followerState) otherServers(st *State) (news []*argonv1.CatalogRecord, err error) {
 	for id, s := range st.Servers.All() {
 		if id == p.serverID || p.kept != nil && s.GetMeta().GetRevision() <= p.kept.GetRevision() {

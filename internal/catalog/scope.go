@@ -20,18 +20,20 @@ import (
 // its identity and location, because there may be many such machines and most of their changes are
 // irrelevant to it.
 
-// serverScope is the set of records that are relevant to one server, excluding the global ones.
+// serverScope is the set of records that are relevant to one server. It excludes the records that
+// every server receives.
 type serverScope struct {
 	st       *State
 	serverID string
 	// version changes whenever the scope is recomputed.
 	version int
 	refs    map[Ref]struct{}
-	// followed is the subset of refs whose references to other records were followed when the scope
-	// was computed. A change to such a record can alter the scope even if its links stay the same.
+	// followed holds the records in refs that can pull other records into the scope by referring to
+	// them. A change to such a record can alter the scope even if the record's own index keys stay
+	// the same.
 	followed map[Ref]struct{}
-	// links holds the index keys that the scope depends on. A record that gains one of these links
-	// enters the scope.
+	// links holds the secondary index keys that were queried to compute the scope. A record that
+	// becomes indexed under one of these keys enters the scope.
 	links map[string]struct{}
 	// networks holds the networks of the server's machines.
 	networks map[string]struct{}
@@ -186,7 +188,7 @@ const (
 	extentFull
 )
 
-// record returns a record from the scope's state, or nil if there is none.
+// record returns a record from the State that the scope was computed from, or nil if there is none.
 func (c serverScope) record(r Ref) proto.Message {
 	if k := kindOf(r); k != nil && c.st != nil {
 		return k.record(c.st, r.ID)
@@ -217,8 +219,8 @@ func (c serverScope) extent(r Ref, record proto.Message) extent {
 	return extentNone
 }
 
-// briefMachine returns the summary that a server receives of a remote machine that shares a network
-// with a local one.
+// briefMachine returns the summary of a machine that is sent to other servers whose own machines
+// share a network with it.
 func briefMachine(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
@@ -242,8 +244,9 @@ func (c serverScope) checkpoints() map[Ref]struct{} {
 	return refs
 }
 
-// changedNetworkMembers returns the machines of each network that entered or left the scope between
-// before and now. If afresh is true, it returns the machines of every network in either scope.
+// changedNetworkMembers compares a server's old and new scope (the set of records that it
+// receives), and returns the machines of each network that entered or left it. If afresh is true,
+// it returns the machines of every network in either scope.
 func changedNetworkMembers(before, now serverScope, afresh bool) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for _, c := range []serverScope{before, now} {
@@ -260,8 +263,8 @@ func changedNetworkMembers(before, now serverScope, afresh bool) map[Ref]struct{
 	return refs
 }
 
-// structuralChanges returns the changes that may alter the scope. It omits records whose references
-// are unchanged.
+// structuralChanges returns the changes that may alter which records the server receives. It omits
+// changed records that still refer to the same other records.
 func (c serverScope) structuralChanges(st *State, changes Changes) Changes {
 	rest := Changes{All: changes.All, Refs: map[Ref]struct{}{}}
 	for r := range changes.Refs {
@@ -279,14 +282,14 @@ func (c serverScope) structuralChanges(st *State, changes Changes) Changes {
 	return rest
 }
 
-// isLeaf reports whether a record can never pull another record into a scope.
+// isLeaf reports whether sending a record to a server never requires sending other records with it.
 func isLeaf(r Ref) bool {
 	k := kindOf(r)
 	return k != nil && k.properties().leaf
 }
 
-// sameReferences reports whether a followed record is certain to refer to the same records as
-// before. Most changes to such a record affect only its status.
+// sameReferences reports whether two versions of a record are certain to refer to the same other
+// records. That is the common case, because most changes affect only a record's status.
 func sameReferences(was, is proto.Message) bool {
 	switch is := is.(type) {
 	case *argonv1.Machine:
@@ -320,7 +323,7 @@ func (c serverScope) changedBy(st *State, changes Changes) bool {
 	return false
 }
 
-// isGlobalRecord reports whether a record is in every server's scope. record may be nil.
+// isGlobalRecord reports whether a record is sent to every server. The record argument may be nil.
 func isGlobalRecord(st *State, r Ref, record proto.Message) bool {
 	return record != nil && kindOf(r).inEveryView(st, r.ID, record)
 }
@@ -339,7 +342,8 @@ func needsBridge(_ *State, _ string, n *argonv1.Network) bool {
 	return n.GetSpec().GetBridged().GetNic()
 }
 
-// linkedIDs returns a function that lists the IDs of the records that have the given link.
+// linkedIDs returns a function that lists the IDs of the records under the given secondary index
+// key.
 func linkedIDs[T interface{ GetMeta() *argonv1.Meta }](records func(*State) *Records[T], link string) func(*State) iter.Seq[string] {
 	return func(st *State) iter.Seq[string] {
 		return func(yield func(string) bool) {
@@ -354,7 +358,7 @@ func clientIDs(st *State) iter.Seq[string] {
 	}
 }
 
-// refsDifference returns the refs in some that are not in others.
+// refsDifference returns the refs that are in the first set and not in the second.
 func refsDifference(some, others map[Ref]struct{}) map[Ref]struct{} {
 	rest := map[Ref]struct{}{}
 	for r := range some {
@@ -365,7 +369,7 @@ func refsDifference(some, others map[Ref]struct{}) map[Ref]struct{} {
 	return rest
 }
 
-// globalRefs returns the records that are in every scope, except for the server records.
+// globalRefs returns the records that are sent to every server, except for the server records.
 func globalRefs(st *State) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for _, k := range stateKinds {
@@ -385,8 +389,8 @@ func serversOf(states ...*State) map[Ref]struct{} {
 	return refs
 }
 
-// leasesOf returns the leases of the changed servers. They must be rechecked because the lease of a
-// server that becomes a voter enters every scope.
+// leasesOf returns the leases of the servers whose records changed. These leases must be rechecked
+// because, when a server becomes a voter, its lease must be sent to every server.
 func leasesOf(changes Changes) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for r := range changes.Refs {
@@ -403,8 +407,8 @@ type followerState struct {
 	// volumeIDs lists the volumes that the server's clients need.
 	volumeIDs []string
 	scope     serverScope
-	// kept describes the server records that the follower already had before its first update. It
-	// is nil if all server records must be sent.
+	// kept describes the server records that the receiving server already had before its first
+	// update. It is nil if all server records must be sent.
 	kept   *argonv1.KnownServers
 	roster *roster
 }

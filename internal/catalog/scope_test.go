@@ -73,8 +73,8 @@ func applyUpdates(t interface{ Fatal(...any) }, st *State, news []*argonv1.Catal
 	return next
 }
 
-// After any sequence of changes, a server that applies every update holds exactly its scope of the
-// latest state, even though it is notified only of the changes that are relevant to it.
+// After any sequence of changes, a server that applies every update holds the latest version of
+// exactly the records that are relevant to it, even though it is not notified of other changes.
 func TestScopeTracksChanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := rapid.SampledFrom([]string{"a", "b", "c", "d"})
@@ -227,7 +227,7 @@ func TestServerScope(t *testing.T) {
 	if got != want {
 		t.Errorf("scope:\n%s\nwant\n%s", got, want)
 	}
-	// A change outside the scope costs nothing and is not sent.
+	// A change to a record that is irrelevant to the server costs nothing and is not sent.
 	next := st.Clone()
 	next.Machines.Put("runs on other", proto.CloneOf(next.Machines.Get("runs on other")))
 	changes := Changes{Refs: map[Ref]struct{}{{KindMachine, "runs on other"}: {}}}
@@ -282,8 +282,9 @@ func TestServerScope(t *testing.T) {
 			t.Errorf("updates after %s joined a network: %v, %v; want %d records", joins.id, news, err, joins.told)
 		}
 	}
-	// A volume's links name the server that has it attached, but not the machine. A change of only
-	// the machine must still update the scope.
+	// A volume's index keys name the server that has it attached, but not the machine that uses it.
+	// The set of records that the server receives must still be updated when only that machine
+	// changes.
 	next = next.Clone()
 	attached := proto.CloneOf(next.Volumes.Get("replica on me"))
 	attached.Attachment = &argonv1.Attachment{ServerId: "other", MachineId: "comes to other"}
@@ -341,7 +342,8 @@ func BenchmarkPart(b *testing.B) {
 	}
 }
 
-// A server with a bus receives all apps, including new ones. Other servers do not.
+// A server that runs a bus receives the records of all apps, including new ones. Other servers do
+// not.
 func TestBusNeedsApps(t *testing.T) {
 	st := NewState()
 	st.Machines.Put("b", &argonv1.Machine{

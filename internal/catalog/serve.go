@@ -16,14 +16,15 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// ErrPart indicates that this server holds only a partial view of the catalog.
+// ErrPart indicates that this server holds only the records that are relevant to it, and not the
+// full catalog.
 var ErrPart = errors.New("this server has only a partial view of the catalog: ask a voter")
 
 // maxBatchBytes limits the size of the records in one message. A single record may exceed it.
 const maxBatchBytes = 1 << 20
 
-// Requests is the stream of requests from a catalog follower, and Responses is the stream of
-// responses to it.
+// Requests is the stream of requests from a server that follows the catalog through this one, and
+// Responses is the stream of responses to that server.
 type (
 	Requests interface {
 		Receive() (*argonv1.FollowCatalogRequest, error)
@@ -33,10 +34,10 @@ type (
 	}
 )
 
-// Serve sends a server the records in its scope and then streams changes to them, until the request
-// stream, the view or ctx ends. It returns ErrPart if the view is itself partial. The goroutine
-// that reads requests exits only when that stream ends, so the caller must close the stream after
-// Serve returns.
+// Serve sends a server the records that are relevant to it and then streams changes to them, until
+// the request stream, the view or ctx ends. It returns ErrPart if this view does not hold the full
+// catalog. The goroutine that reads requests exits only when that stream ends, so the caller must
+// close the stream after Serve returns.
 func (v *View) Serve(ctx context.Context, serverID string, requests Requests, answers Responses) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -91,12 +92,13 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	}
 }
 
-// batchDelayPerServer, multiplied by the number of servers, is how long updates are batched after a
-// follower's scope was recomputed. Recomputation takes about a millisecond, and one new machine is
-// often followed by more.
+// batchDelayPerServer sets how long updates to a server are batched after the set of records that
+// it receives has been recomputed. The delay is this value times the number of servers. Batching
+// helps because recomputation takes about a millisecond, and one new machine is often followed by
+// more.
 const batchDelayPerServer = 100 * time.Microsecond
 
-// followerSession holds the state for serving one follower.
+// followerSession holds the state for streaming the catalog to one other server.
 type followerSession struct {
 	view      *View
 	listener  *subscriber
@@ -104,8 +106,8 @@ type followerSession struct {
 	portion   followerState
 	cluster   *argonv1.Cluster
 	full      bool
-	// keepalives tracks the goroutines that tell the follower to keep waiting. They send one at a
-	// time.
+	// keepalives tracks the goroutines that send keepalives to the receiving server while it waits
+	// for an update. Only one of them sends at a time.
 	keepalives sync.WaitGroup
 	sending    sync.Mutex
 }
@@ -115,9 +117,9 @@ func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalo
 	volumeIDs := s.portion.volumeIDs
 	if req != nil {
 		volumeIDs = req.GetVolumeIds()
-		// Wait for the follower's revision, but do not request it from this view's own source. The
-		// follower is untrusted, and a request for a revision that does not exist would never be
-		// answered.
+		// Wait until this view reaches the revision that the client asked for, but do not forward
+		// that request upstream. The client is an untrusted server, and a request for a revision
+		// that does not exist would never be answered.
 		if s.view.waitFor(ctx, req.GetRevision(), 0) != nil {
 			return nil // the call is ending
 		}
@@ -192,9 +194,9 @@ func (s *followerSession) pendingUpdates(ctx context.Context, volumeIDs []string
 }
 
 // await acquires a slot in the semaphore, and reports false if the call ends first. The semaphore
-// limits CPU use: after a server loss, thousands of followers need updates at once, which could
-// starve this server's lease renewals. A waiting follower receives keepalives, because reconnecting
-// to another source would cost more than waiting.
+// limits CPU use: after a server loss, thousands of servers need catalog updates at once, which
+// could starve this server's lease renewals. A waiting server receives keepalives, because getting
+// the catalog from another server would cost more than waiting.
 func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool {
 	select {
 	case turns <- struct{}{}:
@@ -219,8 +221,8 @@ func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool
 	}
 }
 
-// Include makes a partial view also hold a volume until release is called, and waits until the view
-// has the volume.
+// Include adds a volume to a view that holds only part of the catalog, and waits until the view has
+// the volume. The volume stays in the view until release is called.
 func (v *View) Include(ctx context.Context, volumeID string) (release func(), err error) {
 	v.mu.Lock()
 	v.volumes[volumeID]++

@@ -12,11 +12,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file implements partial views, in which a server follows its own scope of the catalog from a
-// server that holds all of it. See docs/decisions/0035 for the rationale.
+// This file implements partial views. A server with a partial view holds only the records that are
+// relevant to it, and streams them from a server that holds the full catalog. See
+// docs/decisions/0035 for the rationale.
 
-// Source configures where a server's view gets the catalog: the full catalog from etcd, or the
-// server's scope from a voter.
+// Source configures where a server's view gets the catalog. The view either reads the full catalog
+// from etcd, or streams only the records relevant to the server from a voter.
 type Source struct {
 	ServerID string
 	// Whole reports whether the server should hold the full catalog. It is called repeatedly. When
@@ -26,15 +27,17 @@ type Source struct {
 	// Follow opens a catalog stream to another server. The stream ends with ctx.
 	Follow func(ctx context.Context, at *argonv1.Server) Stream
 	picker SourcePicker
-	// refused counts the consecutive attempts in which no source responded. When it reaches
-	// maxRefusals, the view reads the full catalog from etcd until fallbackUntil.
+	// refused counts the consecutive attempts in which no server responded to a request to stream
+	// the catalog. When it reaches maxRefusals, the view reads the full catalog from etcd until
+	// fallbackUntil.
 	refused       int
 	fallbackUntil time.Time
 }
 
 const (
-	// maxRefusals is the number of consecutive failed attempts after which the view falls back to
-	// etcd. A voter's etcd may be reachable even though its API is not.
+	// maxRefusals is the number of consecutive failed attempts to stream the catalog from another
+	// server, after which the view reads etcd directly. This fallback helps because a voter's etcd
+	// may be reachable even though its API is not.
 	maxRefusals = 3
 	// fallbackDuration is how long the view reads the full catalog from etcd after maxRefusals
 	// failures. A random jitter of up to the same duration is added.
@@ -47,10 +50,11 @@ type Stream interface {
 	Receive() (*argonv1.FollowCatalogResponse, error)
 }
 
-// errOtherSource indicates that the view must switch to another source.
+// errOtherSource indicates that the view must get the catalog from a different source, such as
+// another server.
 var errOtherSource = errors.New("catalog: switching to another source server")
 
-// From sets the view's source. Call it before Run.
+// From configures where the view gets the catalog. Call it before Run.
 func (v *View) From(s Source) *View {
 	s.picker.ServerID = s.ServerID
 	v.source = &s
@@ -82,9 +86,9 @@ func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 	}
 }
 
-// KeepWhole keeps a view that holds the full catalog from becoming partial until release is called.
-// ok is false if the view does not hold the full catalog. Callers that use several successive
-// states need this so that records do not disappear between them.
+// KeepWhole makes a view that currently holds the full catalog keep all of it until release is
+// called. ok is false if the view does not hold the full catalog. Callers that use several
+// successive states need this so that records do not disappear between them.
 func (v *View) KeepWhole() (release func(), ok bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -136,8 +140,8 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 		return false, err
 	}
 	if v.State() == nil {
-		// A partitioned voter serves stale data, which would make a server that has just restarted
-		// treat its own guests as terminated.
+		// Require the catalog's latest revision. A partitioned voter serves stale data, which would
+		// make a server that has just restarted treat its own guests as terminated.
 		if err := v.wantNewest(ctx, timeout); err != nil {
 			return false, err
 		}
@@ -242,13 +246,14 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 	}
 }
 
-// followClient applies the stream of a server's scope to its view.
+// followClient receives the catalog records that another server streams to this one, and applies
+// them to the local view.
 type followClient struct {
 	view   *View
 	stream Stream
 	cancel func()
-	// next is the state being received, or nil between states. changes lists its changes, and began
-	// is true once a first state has been received.
+	// next is the state being received, or nil between states. The "changes" field lists what
+	// changed in that state, and "began" is true once a first state has been received.
 	next    *State
 	changes Changes
 	began   bool
@@ -273,8 +278,8 @@ func (p *followClient) request(timeout time.Duration, known *argonv1.KnownServer
 	return nil
 }
 
-// take applies a response. whole is true if the response completed a state, which is then
-// published.
+// take applies a response. It returns true if the response was the last one of a state, in which
+// case that state is published.
 func (p *followClient) take(res *argonv1.FollowCatalogResponse) (whole bool, err error) {
 	v := p.view
 	if res.GetMore() && len(res.GetRecords()) == 0 {

@@ -17,21 +17,22 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file selects the source from which a server follows the catalog: a voter in a small cluster,
-// and a relay in a large one (docs/decisions/0055).
+// This file selects the server from which this one streams the catalog, called its source. The
+// source is a voter in a small cluster, and a relay in a large one (docs/decisions/0055).
 
 const (
 	// relayThreshold is the cluster size at which relays are used, and followersPerRelay is the
 	// number of servers that each relay serves.
 	relayThreshold    = 300
 	followersPerRelay = 500
-	// sourceFailureBackoff is how long a failed source is used only as a last resort.
+	// sourceFailureBackoff is how long a server that failed to stream the catalog is avoided.
+	// During that time it is used only as a last resort.
 	sourceFailureBackoff = 5 * time.Minute
-	// sourceRecheckInterval bounds how long a server stays with its source after another has become
-	// preferable.
+	// sourceRecheckInterval limits how long a server keeps streaming the catalog from the same
+	// voter or relay after another has become preferable.
 	sourceRecheckInterval = time.Minute
-	// staleViewAge is how long a view may go without updates before its own state is no longer
-	// trusted for choosing a source.
+	// staleViewAge is how long a view may go without updates before its records are considered too
+	// old for choosing a server to stream the catalog from.
 	staleViewAge = 10 * time.Second
 )
 
@@ -122,9 +123,9 @@ func (v *View) pickSource(ctx context.Context, timeout time.Duration) (at *argon
 	return at, len(st.Cluster.GetRelayIds())+DesiredRelays(st.Servers.Len()) > 0, nil
 }
 
-// readSources reads from etcd the records needed to choose a source. While an untried relay
-// remains, it avoids reading all servers, because after a power failure thousands of servers do
-// this at once.
+// readSources reads from etcd the records needed to choose a server to stream the catalog from. As
+// long as some relay has not been tried, it avoids reading every server record, because after a
+// power failure thousands of servers make this call at once.
 func (v *View) readSources(ctx context.Context) (st *State, err error) {
 	if remote := v.store.etcd.remote(); remote != nil {
 		return readRemoteSources(ctx, remote)

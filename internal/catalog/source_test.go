@@ -163,8 +163,8 @@ func (w *partialViewFixture) run(t *testing.T, name, on string) *argonv1.Machine
 	return m
 }
 
-// A non-voter receives the records in its scope as soon as they are written, and is not woken by
-// other changes.
+// A non-voter receives the records that are relevant to it as soon as they are written, and is not
+// woken by other changes.
 func TestPartialView(t *testing.T) {
 	w := newPartialViewFixture(t)
 	mine := w.run(t, "mine", "me")
@@ -218,7 +218,8 @@ func TestPartialViewLeavesSilentVoter(t *testing.T) {
 	}
 }
 
-// A server still gets the catalog if the voters are too old to serve partial views.
+// A server still gets the catalog if the voters run a version that is too old to stream a subset of
+// it.
 func TestPartialViewWithOldVoters(t *testing.T) {
 	w := newPartialViewFixture(t)
 	w.run(t, "mine", "me")
@@ -250,8 +251,9 @@ func TestPartialViewStartsAtLatestRevision(t *testing.T) {
 	}
 }
 
-// A view becomes full when its server becomes a voter, and partial again when it stops voting.
-// Throughout, the view contains the server's scope and its revision never decreases.
+// A view holds the full catalog once its server becomes a voter, and only a subset again when the
+// server stops voting. Throughout, the view contains all records relevant to the server, and its
+// revision never decreases.
 func TestViewSwitchesBetweenPartialAndFull(t *testing.T) {
 	w := newPartialViewFixture(t)
 	w.run(t, "mine", "me")
@@ -293,7 +295,7 @@ func TestViewSwitchesBetweenPartialAndFull(t *testing.T) {
 	looking.Wait()
 }
 
-// An included volume stays in the view until it is released.
+// A volume that was requested with Include stays in the view until it is released.
 func TestIncludedVolume(t *testing.T) {
 	w := newPartialViewFixture(t)
 	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "v"}}
@@ -314,8 +316,8 @@ func TestIncludedVolume(t *testing.T) {
 	await(w.view, func(st *catalog.State) bool { return st.Volumes.Len() == 0 }) // the volume has been released
 }
 
-// When a view switches sources, the new source does not resend the server records that the view
-// already has, and the view misses no change to them.
+// When a view starts streaming the catalog from a different server, that server does not resend the
+// server records that the view already has, and the view misses no change to them.
 func TestPartialViewKeepsServers(t *testing.T) {
 	w := newPartialViewFixture(t)
 	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}, Roles: record.AllRoles()}

@@ -11,9 +11,9 @@ import (
 )
 
 // State is a snapshot of the catalog at one revision, without events, tokens and the cluster's own
-// secrets. It holds either the full catalog or one server's scope (see scope.go). A shared State
-// must not be modified, and its records must never be. Records are keyed by ID; Leases and Usage
-// are keyed by server ID.
+// secrets. It holds either the full catalog or only the records relevant to one server (see
+// scope.go). A State must not be modified once it is shared, and the records in it must never be
+// modified. Records are keyed by ID; Leases and Usage are keyed by server ID.
 type State struct {
 	// Revision is the etcd revision. The state contains every write up to it and none after it.
 	Revision     int64
@@ -35,11 +35,11 @@ type State struct {
 	Clients Records[*argonv1.ClientCertificate]
 	// Full is true while the catalog rejects writes that would grow it.
 	Full bool
-	// ScopeServerID is the ID of the server whose scope this state holds, or "" for the full
-	// catalog.
+	// ScopeServerID is set if this state holds only the records relevant to one server, and is that
+	// server's ID. It is "" for the full catalog.
 	ScopeServerID string
 	// Damaged holds the records whose stored value cannot be decoded (damaged.go). It is empty in a
-	// partial state, and must not be modified.
+	// state that holds only part of the catalog. It must not be modified.
 	Damaged map[Ref]struct{}
 }
 
@@ -63,8 +63,8 @@ func (st *State) Clone() *State {
 	return next
 }
 
-// Relink rebuilds the link indexes. It is for callers, such as tests, that build a state by hand
-// and modify records after adding them.
+// Relink rebuilds the secondary indexes. It is for callers, such as tests, that build a state by
+// hand and modify records after adding them.
 func (st *State) Relink() *State {
 	for _, k := range stateKinds {
 		k.relink(st)

@@ -97,9 +97,9 @@ func Open(ctx context.Context, cli *clientv3.Client) (*Store, error) {
 	return OpenConfinable(ctx, cli, nil)
 }
 
-// OpenConfinable is like Open, for a server whose roles can change. The store calls confined before
-// each operation. If confined returns a non-nil Remote, the operation uses that Remote instead of
-// etcd.
+// OpenConfinable is like Open, for a server whose roles can change. The store calls the "confined"
+// function before each operation. If that function returns a non-nil Remote, the operation uses the
+// Remote instead of etcd.
 func OpenConfinable(ctx context.Context, cli *clientv3.Client, confined func() Remote) (*Store, error) {
 	e := etcd{Client: cli, confined: confined}
 	version, err := readSchema(ctx, e)
@@ -335,7 +335,8 @@ func (s *Store) GetSecret(ctx context.Context, name string) ([]byte, error) {
 	return getSecret(ctx, s.etcd, name)
 }
 
-// KeepSecret deletes all internal secrets whose names start with prefix, except for name.
+// KeepSecret keeps the internal secret with the given name, and deletes all others whose names
+// start with prefix.
 func (s *Store) KeepSecret(ctx context.Context, prefix, name string) error {
 	res, err := s.etcd.Get(ctx, secretsPrefix+prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {

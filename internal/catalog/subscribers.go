@@ -11,12 +11,13 @@ import (
 // It is guarded by View.mu.
 type subscriberIndex struct {
 	all map[*subscriber]struct{}
-	// unfiltered holds the subscribers whose interests are being recomputed. Any change may concern
-	// them.
+	// unfiltered holds the subscribers for which the set of relevant records is being recomputed.
+	// Until that finishes, they are notified of every change.
 	unfiltered map[*subscriber]struct{}
-	// These maps find the subscribers that a change affects. byRef is keyed by the records in a
-	// subscriber's scope, linked by the links that would bring a record into that scope, and
-	// members by the networks in which the subscriber has a machine.
+	// These maps find the subscribers that a change affects. byRef is keyed by the records that a
+	// subscriber receives. The "linked" map is keyed by the index keys that would make a record
+	// relevant to the subscriber. The "members" map is keyed by the networks in which the
+	// subscriber has a machine.
 	byRef   map[Ref][]*subscriber
 	linked  map[string][]*subscriber
 	members map[string][]*subscriber
@@ -82,8 +83,8 @@ func (v *View) setInterests(l *subscriber, told serverScope) {
 	delete(v.subscribers.unfiltered, l)
 }
 
-// reindex updates the indexes for a subscriber's new interests. If they have changed, the cost is
-// linear in their size.
+// reindex updates the indexes with the set of records that now concern a subscriber. If the set has
+// changed, the cost is linear in its size.
 func (a subscriberIndex) reindex(l *subscriber, told serverScope) {
 	was := l.interests
 	told.st = nil // An idle subscriber must not keep an old state from being garbage-collected.
@@ -95,8 +96,8 @@ func (a subscriberIndex) reindex(l *subscriber, told serverScope) {
 	updateIndex(a.members, l, was.networks, told.networks)
 }
 
-// updateIndex adds the subscriber under the keys in now and removes it from the keys that are only
-// in was.
+// updateIndex moves a subscriber from an old set of keys to a new one. It adds the subscriber under
+// the new keys, and removes it from the keys that are only in the old set.
 func updateIndex[K comparable](by map[K][]*subscriber, l *subscriber, was, now map[K]struct{}) {
 	for k := range was {
 		if _, still := now[k]; still {
@@ -141,8 +142,8 @@ func (a subscriberIndex) notify(was, is *State, changes Changes) {
 	}
 }
 
-// lazyWakeThreshold is the number of subscribers above which non-urgent changes do not wake all of
-// them.
+// lazyWakeThreshold is a number of subscribers. If a view has more than this, a non-urgent change
+// does not wake all of them.
 const lazyWakeThreshold = 50
 
 // mayWait reports whether a change can be delayed until a subscriber's next update, which is due

@@ -71,7 +71,7 @@ func TestSubscriberNotification(t *testing.T) {
 }
 
 // With many subscribers, adding a server wakes none of them. Removing a server wakes them all,
-// because they must reject that server from then on.
+// because they must reject the removed server from then on.
 func TestLazyWake(t *testing.T) {
 	without, with := NewState(), NewState()
 	with.Servers.Put("new", &argonv1.Server{Roles: record.AllRoles()})

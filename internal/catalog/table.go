@@ -62,8 +62,8 @@ func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {
 	return r, nil
 }
 
-// encode returns the value for the record's key and the content that is stored separately. The
-// revision belongs to etcd and is not stored.
+// encode returns the value to store at the record's key, and the cloud-init content that is stored
+// under a separate key. The value omits the revision, which etcd maintains.
 func (t descriptor[T]) encode(r T) (value string, apart contentPart, err error) {
 	stored := proto.CloneOf(r)
 	t.setRevisions(stored, 0, 0)

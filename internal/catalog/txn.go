@@ -16,10 +16,10 @@ import (
 // Txn is an atomic change to several records of any kind. Each record may appear in it only once.
 // It is not safe for concurrent use.
 //
-// A Txn captures records at the time they are added and does not modify them, so a record from a
-// View's State can be put without copying, which asserts that the record is unchanged. The only
-// exception is Create, which fills in the record's ID and creation time. Read the records again to
-// get their new revisions.
+// A Txn captures records at the time they are added and does not modify them. The only exception is
+// Create, which fills in the record's ID and creation time. A record from a View's State can
+// therefore be passed to Put without copying it. Doing so makes the commit fail if that record has
+// changed. Read the records again to get their new revisions.
 //
 // As configured by internal/cluster, etcd accepts 2048 operations per transaction, which is enough
 // for 1,000 records.
@@ -123,15 +123,16 @@ type guard struct {
 	// revision is the expected revision of the key's last change. 0 means that the key must not
 	// exist.
 	revision int64
-	// value, if set, is compared instead of the revision.
+	// value, if set, is the value that the key must have. It is compared instead of the key's
+	// revision.
 	value string
 	// present requires only that the key exists, regardless of its revision and its possibly large
 	// value.
 	present bool
-	// noPrefix requires that no key has key as its prefix.
+	// noPrefix treats the guard's key as a prefix, and requires that no key exists under it.
 	noPrefix bool
-	// refused returns the error for a failed guard. found is the key's actual value, or nil if the
-	// key does not exist.
+	// refused returns the error to report if this precondition fails. Its argument is the key's
+	// actual value, or nil if the key does not exist.
 	refused func(found *mvccpb.KeyValue) error
 }
 
@@ -158,7 +159,8 @@ func (g guard) read() clientv3.Op {
 	return clientv3.OpGet(g.key)
 }
 
-// holds evaluates the condition of compare locally, for a key that was read.
+// holds reports whether the precondition is true for a key that was read. It evaluates locally the
+// condition that the compare method builds for etcd.
 func (g guard) holds(found *mvccpb.KeyValue) bool {
 	switch {
 	case g.present:
@@ -190,7 +192,8 @@ func schemaGuard() guard {
 	}}
 }
 
-// change returns the operations and guards that apply a verb to a record.
+// change returns the etcd operations and preconditions that create, update or delete a record, as
+// selected by v.
 func (t descriptor[T]) change(r T, v verb) (change, error) {
 	if v == creating {
 		t.prepare(r)
@@ -248,8 +251,8 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if grows(changes, apart) {
 		common = append(common, notFullGuard())
 	}
-	// Check the guards of separately stored content last. If several guards fail, the first one is
-	// reported, and the others give more useful errors.
+	// Check the preconditions on separately stored cloud-init content last. Only the first failed
+	// precondition is reported, and those on records give more useful errors.
 	all := append([]change{{what: changes[0].what, guards: common}}, changes...)
 	all = append(all, change{what: changes[0].what, guards: apart.guards(), ops: apart.ops})
 	var guards []clientv3.Cmp
@@ -282,8 +285,8 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	return res.Header.Revision, nil
 }
 
-// readResults returns what a failed transaction read at the key of each guard. The entry for a
-// missing key is nil.
+// readResults returns the values that a failed transaction read for the keys of its preconditions.
+// The entry for a missing key is nil.
 func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	found := make([]*mvccpb.KeyValue, len(res.Responses))
 	for i, r := range res.Responses {
@@ -294,8 +297,8 @@ func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	return found
 }
 
-// failedGuardError returns the error of the first guard that failed. found holds what the
-// transaction read at each guard's key, or nil for a missing key.
+// failedGuardError returns the error of the first precondition that failed. The "found" slice holds
+// the value that the transaction read for each precondition's key, or nil for a missing key.
 func failedGuardError(changes []change, found []*mvccpb.KeyValue) error {
 	for _, c := range changes {
 		for i, g := range c.guards {

@@ -23,8 +23,8 @@ const (
 	// timeout is short because an expired lease must appear in the view well within one lease
 	// period.
 	watchIdleTimeout = time.Second
-	// progressInterval is the time between repeated progress requests. etcd ignores a request while
-	// the watch is behind.
+	// progressInterval is the time between repeated requests for a progress notification. The
+	// request must be repeated because etcd ignores it while the watch is behind.
 	progressInterval = 20 * time.Millisecond
 	// pageSize is the number of records in the first page, and laterPageSize is the number in each
 	// later page. Later pages are larger because etcd counts all remaining keys for every page.
@@ -60,8 +60,8 @@ type View struct {
 	lastHeard time.Time
 	// advanced is closed when state is replaced, and changed is closed when a record changes.
 	advanced, changed chan struct{}
-	// among holds the channels of ChangedAmong. Each is closed when a record of one of its kinds
-	// changes.
+	// among holds the channels that ChangedAmong has returned. Each is closed when a record of one
+	// of the requested kinds changes.
 	among []kindsWaiter
 	// ofVolume holds the channels of VolumeChanged, by volume ID.
 	ofVolume map[string]chan struct{}
@@ -71,12 +71,13 @@ type View struct {
 	// subscribers tracks the followers that Serve sends updates to.
 	subscribers subscriberIndex
 	roster      roster
-	// updateSlots is a semaphore that limits concurrent update computations for followers. Initial
-	// updates are the most expensive and must acquire initialSlots first, so that other followers
-	// wait behind only a few of them.
+	// updateSlots is a semaphore that limits how many catalog updates for other servers are
+	// computed concurrently. A server's initial update is the most expensive and must acquire
+	// initialSlots first, so that ordinary updates wait behind only a few initial ones.
 	updateSlots, initialSlots chan struct{}
-	// wanted is the highest revision that a caller is waiting for. volumes counts the Include
-	// references by volume, and whole counts the HoldWhole references.
+	// wanted is the highest revision that a caller is waiting for. The "volumes" field counts the
+	// unreleased Include calls for each volume, and the "whole" field counts the unreleased
+	// HoldWhole calls.
 	wanted   int64
 	volumes  map[string]int
 	whole    int
@@ -181,8 +182,9 @@ func (v *View) WaitFor(ctx context.Context, revision int64) error {
 	return v.waitFor(ctx, revision, revision)
 }
 
-// waitFor waits until the view has reached revision. If the view follows another server, it asks
-// that server for an update to at least the revision given by wanted.
+// waitFor waits until the view has reached the given revision. If the view streams the catalog from
+// another server, it asks that server for an update to at least the revision in the "wanted"
+// argument.
 func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 	for {
 		st, advanced := v.now()
@@ -274,8 +276,8 @@ func pageTimeout(failures int) time.Duration {
 	return min(watchIdleTimeout<<min(failures-1, 10), requestTimeout)
 }
 
-// follow loads the catalog if necessary and then applies changes until an error occurs. followed
-// reports whether the watch delivered anything.
+// follow loads the catalog if necessary and then applies changes until an error occurs. The boolean
+// result reports whether the watch delivered anything.
 func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -293,8 +295,8 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 	ctx = metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), "argon-watch", "view")
 	// Watch blocks until etcd responds, however long that takes.
 	late := time.AfterFunc(v.idleTimeout(), cancel)
-	// Start at the known revision. If nothing has been written since, a watch for the next revision
-	// gets no progress notifications.
+	// Start the watch at the last known revision, not the one after it. If nothing has been written
+	// since, a watch for the next revision would get no progress notifications.
 	watch := v.store.etcd.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
 	if !late.Stop() {
 		return false, fmt.Errorf("catalog: watch did not start within %s", v.idleTimeout())
@@ -399,7 +401,8 @@ func (v *View) advance(st *State, res clientv3.WatchResponse) (*State, error) {
 	known := func(e *clientv3.Event) bool { return e.Kv.ModRevision <= st.Revision }
 	switch res.Events = slices.DeleteFunc(res.Events, known); {
 	case len(res.Events) > 0:
-		// The header has etcd's latest revision, which a lagging watch has not reached yet.
+		// Use the last event's revision. The response header has etcd's latest revision, which a
+		// lagging watch has not reached yet.
 		next.Revision = res.Events[len(res.Events)-1].Kv.ModRevision
 	case res.IsProgressNotify():
 		next.Revision = max(st.Revision, res.Header.Revision)

@@ -43,7 +43,7 @@ func synced(t testing.TB, v *catalog.View) *catalog.State {
 	return v.State()
 }
 
-// await waits, as a reconciliation loop would, until the state satisfies wanted.
+// await waits, as a reconciliation loop would, until the view's state satisfies the predicate.
 func await(v *catalog.View, wanted func(*catalog.State) bool) {
 	for {
 		changed := v.Changed()
@@ -190,7 +190,8 @@ func alter[T interface {
 // compact drops all history.
 func compact(ctx context.Context, t fataler, cli *clientv3.Client) {
 	t.Helper()
-	// Write first, because a revision can be compacted only once.
+	// Write a key to create a new revision first, because etcd can compact at each revision only
+	// once.
 	res, err := cli.Put(ctx, "/elsewhere", "")
 	if err == nil {
 		_, err = cli.Compact(ctx, res.Header.Revision)
@@ -200,7 +201,7 @@ func compact(ctx context.Context, t fataler, cli *clientv3.Client) {
 	}
 }
 
-// The view recovers when the history it missed is compacted during a partition.
+// The view recovers when etcd compacts the changes that the view missed during a network partition.
 func TestViewMissesCompaction(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)

@@ -48,7 +48,7 @@ type fakeAPI struct {
 	imported []byte
 	// states lists the successive states that GetMachine returns. The last one repeats.
 	states []argonv1.MachineState
-	// busy is the number of further responses in which the volume has an operation in progress.
+	// busy is the number of remaining responses that report an operation in progress on the volume.
 	busy int
 	// asked records the calls about snapshots, resizing and scrubbing.
 	asked []string

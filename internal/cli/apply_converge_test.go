@@ -29,7 +29,7 @@ const applyFixtures = `
 type applyTester struct {
 	*apiServer
 	client *client.Client
-	// fixtures is the catalog with the fixtures only.
+	// fixtures is the state of the catalog when it contains only the test fixtures.
 	fixtures *catalog.State
 }
 
@@ -67,8 +67,9 @@ func manifest(text string) []*argonv1.ManifestFile {
 	return []*argonv1.ManifestFile{{Name: "test", Content: []byte(text)}}
 }
 
-// TestApplyConverges applies sequences of documents that change lists, and checks the resulting
-// records. TestApplyIsIdempotent changes only single fields and does not cover these cases.
+// TestApplyConverges applies sequences of documents that change list fields, and checks the
+// resulting records. It complements TestApplyIsIdempotent, which changes only one field at a time
+// and so misses these cases.
 func TestApplyConverges(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

@@ -16,7 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
-// baseDocuments are valid documents of each kind. A field is tested in the first one that accepts it.
+// baseDocuments lists valid documents for each kind. Each field is tested in the first document
+// that accepts it.
 var baseDocuments = map[string][]string{
 	"network": {
 		`spec: {overlay: {}}`,
@@ -40,7 +41,8 @@ var baseDocuments = map[string][]string{
 	"floating-ip": {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
 }
 
-// minimalMessages have the required fields of messages that a base document may lack.
+// minimalMessages holds the required fields of each message type, for use when a base document does
+// not contain that message.
 var minimalMessages = map[protoreflect.Name]string{
 	"FloatingIPPort":   `{port: 80}`,
 	"BgpPeer":          `{address: 192.0.2.1, as: 64512, ownAs: 64513}`,
@@ -51,8 +53,9 @@ var minimalMessages = map[protoreflect.Name]string{
 	"SecretRef":        `{name: key}`,
 }
 
-// fieldSamples are the values for fields that reject the generic sample of their type, and values
-// that the cluster normalises. Each must be accepted by some base document.
+// fieldSamples holds test values by field. It covers fields that reject the generic sample for
+// their type, and values that the cluster normalises. Each value must be accepted by at least one
+// of baseDocuments.
 var fieldSamples = map[protoreflect.FullName][]string{
 	"FloatingIPSpec.ips":                  {`[192.0.2.9]`, `["2001:DB8:0::7", 192.0.2.9]`},
 	"FloatingIPSpec.network_id":           {`office`},
@@ -211,8 +214,9 @@ func (a *applyTester) applyInTurn(documents ...string) error {
 	return nil
 }
 
-// testValue creates an object with a field's value in the first base document that accepts it, sets
-// the field to zero, and sets it again. It returns the reasons if no base document accepts it.
+// testValue finds the first base document that accepts the value for a field. It creates an object
+// with that value, sets the field to zero, and then restores the value. If no base document accepts
+// the value, it returns the reasons.
 func (a *applyTester) testValue(kind string, path fieldPath, value string) (rejections []string) {
 	for _, base := range baseDocuments[kind] {
 		with, without := a.document(kind, base, path, value), a.document(kind, base, path, zeroOf(path[len(path)-1]))
@@ -232,7 +236,8 @@ func (a *applyTester) testValue(kind string, path fieldPath, value string) (reje
 func TestApplyIsIdempotent(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
-	// Kinds share messages, so a value is covered if any kind accepts it.
+	// Several resource kinds share the same message types, so a test value counts as covered if any
+	// kind accepts it.
 	covered, rejected := map[string]bool{}, map[string][]string{}
 	for _, kind := range apply.Kinds {
 		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), bytesize.Parse)

@@ -25,8 +25,8 @@ import (
 	"github.com/argon-cluster/argon/internal/rpc"
 )
 
-// apiServer serves the real API over a real catalog. Nothing runs: a stub completes the requests
-// in volume records, and there is no controller.
+// apiServer serves the real API over a real catalog. It runs no workloads and no controller. A stub
+// completes the operations that volume records request.
 type apiServer struct {
 	rpc.Local // nil: the tests use only the methods below
 
@@ -126,7 +126,8 @@ func (s *apiServer) addFixtures() {
 	}
 }
 
-// completeVolumes creates replicas, takes snapshots and grows volumes as their records request.
+// completeVolumes carries out the operations that volume records request: creating replicas, taking
+// snapshots and growing volumes.
 func (s *apiServer) completeVolumes(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := s.parts.View.Changed()
@@ -151,7 +152,8 @@ func (s *apiServer) completeVolumes(ctx context.Context) {
 	}
 }
 
-// reset deletes the records that documents have created since the catalog was in state keep.
+// reset returns the catalog to the given earlier state by deleting the records that applied
+// documents have created since.
 func (s *apiServer) reset(keep *catalog.State) {
 	s.t.Helper()
 	for {

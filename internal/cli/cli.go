@@ -1,9 +1,9 @@
-// Package cli assembles the argon command tree and turns the result of a command into an exit
-// code. It also holds the tests that exercise the whole CLI.
+// Package cli assembles the argon command tree and turns the result of a command into an exit code.
+// It also holds the tests that exercise the whole CLI.
 //
-// The commands live in one subpackage per noun, such as machine, app and volume. These build on
-// the shared packages session, command, cliflag, completion, output, confirm, query, watch,
-// transfer and workload, none of which imports a noun.
+// The commands live in one subpackage per command group, such as machine, app and volume. These
+// build on the shared packages session, command, cliflag, completion, output, confirm, query,
+// watch, transfer and workload, none of which imports a command group's package.
 package cli
 
 import (
@@ -133,7 +133,8 @@ func addAliases(cmd *cobra.Command) {
 	}
 }
 
-// trackStarted sets sess.Started when a command's body starts. Later errors are not usage errors.
+// trackStarted makes each command set sess.Started when it begins to run. Errors after that point
+// are not reported as usage errors.
 func trackStarted(sess *session.Session, cmd *cobra.Command) {
 	if run := cmd.RunE; run != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -137,8 +137,8 @@ func testRoot() *cobra.Command {
 	return NewRoot(sess)
 }
 
-// A local flag must not have the same name as a global flag. It would capture the value meant for
-// the global flag, wherever that appears on the command line.
+// A local flag must not have the same name as a global flag. Such a local flag would capture the
+// value meant for the global flag, wherever it appears on the command line.
 func TestNoFlagHidesAnother(t *testing.T) {
 	root := testRoot()
 	walk(root, func(cmd *cobra.Command) {

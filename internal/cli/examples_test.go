@@ -51,8 +51,8 @@ func TestExamplesParse(t *testing.T) {
 	}
 }
 
-// handWrittenPages returns the paths of the pages whose commands must be current. It leaves out the
-// generated reference and the historical records.
+// handWrittenPages returns the paths of the documentation pages whose example commands must be up
+// to date. It leaves out the generated reference and the historical records.
 func handWrittenPages(t *testing.T) []string {
 	t.Helper()
 	var pages []string
@@ -77,8 +77,8 @@ var inQuotes = regexp.MustCompile(`"[^"]*"`)
 // commandLine matches an argon command up to the next shell operator or comment.
 var commandLine = regexp.MustCompile(`(?:^|\| |&& |\$\(|do |ssh \S+ )argon ([a-z-][^#&|<>();]*)`)
 
-// check parses the commands in one line and returns how many there were. If whole is false, a
-// command is only mentioned and may lack arguments.
+// check parses the argon commands in one line and returns how many there were. If the "whole"
+// argument is false, the line only mentions the commands, so they may lack arguments.
 func check(t *testing.T, where, line string, whole bool) int {
 	t.Helper()
 	line = strings.TrimSpace(line)

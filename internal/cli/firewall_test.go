@@ -24,8 +24,8 @@ func inOneLine(m interface{ String() string }) string {
 	return strings.Join(strings.Fields(m.String()), " ")
 }
 
-// The API request must match the command's flags. An empty expected request means that the flags
-// are invalid and no request may be sent.
+// The API request must match the command's flags. If a case expects an empty request, its flags are
+// invalid and the command must send no request.
 func TestRuleFlags(t *testing.T) {
 	const create = "firewall create x --network shop "
 	for command, want := range map[string]string{

@@ -15,8 +15,8 @@ func (f *fakeAPI) SetMachine(_ context.Context, r *connect.Request[argonv1.SetMa
 	return respond(&argonv1.SetMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)})
 }
 
-// The flags of machine set mean the same as those of machine create, and only the settings whose
-// flags are given change.
+// The flags of `argon machine set` mean the same as those of `argon machine create`. A setting
+// changes only if its flag is given.
 func TestMachineSet(t *testing.T) {
 	for command, want := range map[string]string{
 		"machine set web --memory 2048":           "set web: [memory_bytes], 2048 MiB",

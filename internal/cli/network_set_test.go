@@ -18,7 +18,7 @@ func (f *fakeAPI) SetNetwork(_ context.Context, r *connect.Request[argonv1.SetNe
 	return respond(&argonv1.SetNetworkResponse{Network: network1})
 }
 
-// Only the settings whose flags are given change, and the value "none" clears a setting.
+// A setting changes only if its flag is given, and the value "none" clears the setting.
 func TestNetworkSet(t *testing.T) {
 	for line, want := range map[string]string{
 		"set office --gateway 192.0.2.1":                        `name:"office" spec:{bridged:{gateway:"192.0.2.1"}} update_mask:{paths:"bridged.gateway"}`,

@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// wordWatcher closes done once word has been written to it.
+// wordWatcher is a writer that closes its "done" channel once a given word has been written to it.
 type wordWatcher struct {
 	word string
 	seen bytes.Buffer
@@ -33,7 +33,8 @@ func (w *wordWatcher) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// The detach key and each signal close an idle console and restore the terminal.
+// Pressing the detach key, or sending any of the tested signals, closes an idle console and
+// restores the terminal.
 func TestDetachFromIdleConsole(t *testing.T) {
 	dir := serveFake(t, &fakeAPI{})
 	for name, leave := range map[string]func(person *os.File) error{

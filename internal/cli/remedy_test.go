@@ -19,8 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-// TestRemediesAreValidCommands checks that the command suggested for each remedy action parses, for
-// each resource kind that the action applies to.
+// TestRemediesAreValidCommands checks that every command that the CLI suggests to fix an error can
+// be parsed. It covers each RemedyAction with each resource kind that the action applies to.
 func TestRemediesAreValidCommands(t *testing.T) {
 	// The values are KIND or KIND:ARGUMENT. An action without an entry is tested with a machine.
 	// A trailing "?" marks a phrase that names a command without its arguments.
@@ -45,7 +45,8 @@ func TestRemediesAreValidCommands(t *testing.T) {
 		"PUBLISH_PORT":    "machine?",
 		"CHANGE_HARDWARE": "machine:hardware=legacy,disk-bus=ide,chipset=pc",
 	}
-	// The user replaces these placeholders with values that the flags can parse.
+	// The suggested commands contain placeholders. Replace them, as a user would, with values that
+	// the flags can parse.
 	values := strings.NewReplacer("--replicas N", "--replicas 2", "ROLES", "vote", "LEVEL", "v2", "SIZE", "1GiB", "RANGE", "192.0.2.10-192.0.2.20")
 	for number, name := range argonv1.RemedyAction_name {
 		if number == 0 {

@@ -23,7 +23,7 @@ func (a *applyTester) expect(stdin, args string, code int, want string) {
 	}
 }
 
-// richDocuments exercise the value types and the machine layouts that the base documents lack.
+// richDocuments cover the value types and machine configurations that baseDocuments do not.
 var richDocuments = map[string][]string{
 	"network": {`spec: {bridged: {bridge: sample, subnets: [192.0.2.0/24], range: 192.0.2.100-192.0.2.150, bgpPeer: {address: 192.0.2.1, as: 64512, ownAs: 64513, password: hunter2}}}`},
 	"volume":  {`{image: debian, labels: {"on": "yes", count: "1"}, deletionProtection: true}`},
@@ -36,8 +36,8 @@ var richDocuments = map[string][]string{
 	"firewall": {`spec: {networkId: default, action: deny, from: [{subnet: 192.0.2.0/24}], to: [{machineId: target}], ports: [{first: 80, last: 89}]}`},
 }
 
-// TestGetRoundTrip checks for every kind that an export matches the cluster, has no credentials,
-// and recreates the resource.
+// TestGetRoundTrip checks, for every resource kind, that the document from `argon get` matches the
+// cluster, contains no credentials, and recreates the resource when applied.
 func TestGetRoundTrip(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
@@ -251,7 +251,8 @@ func TestPrune(t *testing.T) {
 	}
 }
 
-// A clone has its source's labels, but only a label that a user set makes it subject to pruning.
+// A clone inherits its source's labels, but pruning ignores inherited labels. The clone is pruned
+// only if a user has set the matching label on it.
 func TestPruneKeepsClones(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

@@ -17,8 +17,8 @@ import (
 )
 
 // reloading returns a handler that simulates a daemon reload. The first call sends the responses in
-// before and then breaks the stream. The second call fails as unavailable. The third sends the
-// result of resume, followed by a permanent error that ends the command.
+// the "before" list and then breaks the stream. The second call fails as unavailable. The third
+// sends the result of the "resume" function, followed by a permanent error that ends the command.
 func reloading[Req, Res any](before []*Res, resume func(*Req) *Res) http.Handler {
 	var calls atomic.Int32
 	return connect.NewServerStreamHandler("", func(_ context.Context, r *connect.Request[Req], s *connect.ServerStream[Res]) error {

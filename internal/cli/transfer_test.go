@@ -19,7 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
-// devUp starts a one-server cluster for the rest of a script. Its sockets need short paths.
+// devUp starts a one-server cluster that runs until the test script ends. The cluster's Unix
+// sockets need short paths.
 func devUp(ts *testscript.TestScript, _ bool, _ []string) {
 	dir, err := os.MkdirTemp("", "argon-cli-")
 	ts.Check(err)
@@ -105,8 +106,8 @@ func smaller(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// writes writes a range of a file to the same offset of a volume, as an NBD client: writes VOLUME
-// FILE OFFSET SIZE.
+// writes is a test script command that copies a range of a file to the same offset in a volume,
+// over NBD. Usage: writes VOLUME FILE OFFSET SIZE.
 func writes(ts *testscript.TestScript, _ bool, args []string) {
 	off, err := bytesize.Parse(args[2])
 	ts.Check(err)

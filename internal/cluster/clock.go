@@ -8,9 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/certs"
 )
 
-// CheckClock returns ErrClock if the local time makes TLS connections to peers impossible: it is
-// before the validity period of the server's or the CA's certificate, or after that of the CA's. A
-// host's clock may be wrong between boot and the first time synchronization.
+// CheckClock returns ErrClock if the local time makes TLS connections to peers impossible. That is
+// the case if the server's certificate or the CA's certificate is not valid yet, or if the CA's
+// certificate has expired. A host's clock may be wrong between boot and the first time
+// synchronization.
 //
 // An expired server certificate does not indicate a wrong clock. The server may have been off for a
 // long time, and Start renews the certificate.

@@ -117,8 +117,8 @@ func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 			t.Errorf("%s: got endpoints %v, want %v", name, got, want)
 		}
 	}
-	// An address that an operator supplies is accepted, because that server may have been given the
-	// vote role while this one was off.
+	// learnEndpoint accepts the address if an operator supplies it, because the server at that
+	// address might have been given the vote role while this server was off.
 	mustSucceed(t, stopped.learnEndpoint(self, true))
 	if got, want := stopped.currentIdentity().Endpoints, identity.URL(self.Address, etcd.AppPort); !slices.Contains(got, want) {
 		t.Errorf("named by an operator: got endpoints %v, want also %s", got, want)

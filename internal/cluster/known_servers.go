@@ -94,8 +94,8 @@ func (m *Member) endpointsLocked() []string {
 	return all
 }
 
-// endpointsChanged returns a channel that is closed when a new endpoint of another unconfined
-// server is learned.
+// endpointsChanged returns a channel that is closed when this server learns a new endpoint of
+// another server that is not confined.
 func (m *Member) endpointsChanged() <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -37,7 +37,8 @@ func (s *testServer) dialEtcd(voter *testServer, port int) *grpc.ClientConn {
 
 func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 	t.Parallel()
-	// Two padded requests fit into half of the byte limit, with a wide margin on both sides.
+	// The sizes are chosen so that two padded requests stay well below half of maxBytes, and three
+	// are well above it.
 	const padding, maxBytes = 60 << 10, 300 << 10
 	w := newTestCluster(t)
 	voter := w.server()
@@ -85,8 +86,8 @@ func TestEtcdPortsLimitConfinedServers(t *testing.T) {
 			}
 			return nil
 		})
-		// The headers of a unary request whose message never arrives keep counting towards the byte
-		// limit. The voter admits the requests of one connection in order.
+		// Open unary requests without sending their messages, so that their headers keep counting
+		// towards the byte limit. The voter admits the requests of one connection in order.
 		for held := range 3 {
 			if got, want := served(padded, conn), held < 2; got != want {
 				t.Errorf("port %d, %d padded requests held: served another = %v, want %v", port, held, got, want)

@@ -68,8 +68,8 @@ type Options struct {
 	// CatalogQuota is the maximum size of the catalog in bytes. It must be the same on all servers,
 	// and defaults to 1 GiB.
 	CatalogQuota int64
-	// Networks reports whether this server supports machine networks when other servers reach it at
-	// the given address. Nil means that it does not.
+	// Networks reports whether this server can run machine networks, given the address that other
+	// servers use to reach it. If Networks is nil, the server cannot run them.
 	Networks func(address string) bool
 	// HostAddresses returns this host's addresses with their subnets. Nil means that they are
 	// unknown.
@@ -89,8 +89,8 @@ type Options struct {
 // Member represents this server's membership in a cluster, including the unconfigured state before
 // Init or Join. It is safe for concurrent use.
 type Member struct {
-	// Open sets these components. Their methods that need the catalog return ErrNotRunning before
-	// Start and after Stop.
+	// These components are set by the Open function. Their methods that need the catalog return
+	// ErrNotRunning before Start and after Stop.
 	Admission   *admission.Admitter
 	Backups     *recovery.Backups
 	Discovery   *discovery.Introducer
@@ -118,7 +118,8 @@ type Member struct {
 
 	// catalogEtcd and appEtcd are this server's members of the catalog etcd and the app etcd.
 	catalogEtcd, appEtcd etcd.Member
-	// confinement is the access policy of both etcds.
+	// confinement is the policy that decides which requests from other servers the catalog etcd and
+	// the app etcd accept.
 	confinement access.Policy
 }
 
@@ -361,9 +362,9 @@ func (m *Member) startExistingEtcd(ctx context.Context) error {
 // open opens the catalog as soon as there is quorum, and checks that this server is a member. While
 // it waits, it searches for the other servers, whose addresses may have changed.
 //
-// The caller must get the channel news from endpointsChanged before etcd is given the peer
-// addresses. Each new endpoint is signaled only once, so one that is learned while etcd starts
-// would otherwise be missed.
+// The news argument is a channel from endpointsChanged. The caller must obtain it before passing
+// the peer addresses to etcd. Each new endpoint is signaled only once, so an endpoint that is
+// learned while etcd starts would otherwise be missed.
 func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}) error {
 	seeking, found := context.WithCancel(ctx)
 	var seeker sync.WaitGroup
@@ -574,9 +575,9 @@ func (m *Member) Confined() bool {
 // Pending returns the limit on unauthenticated connections that all ports of this server share.
 func (m *Member) Pending() *peerlimit.Pending { return m.confinement.Pending }
 
-// Removed returns a channel that is closed when a voter rejects this server as removed from the
-// cluster. It returns nil if the member is not running. membership.Manager.Run also detects
-// removal, but it needs a view of the catalog, which a removed server may never get.
+// Removed returns a channel that is closed when a voter rejects this server because it was removed
+// from the cluster. It returns nil if the member is not running. membership.Manager.Run also
+// detects removal, but only from a view of the catalog, which a removed server might never obtain.
 func (m *Member) Removed() <-chan struct{} {
 	if p, err := m.activeSession(); err == nil {
 		return p.Credentials.Removed.Done

@@ -162,8 +162,8 @@ func TestOnlyVoterMoves(t *testing.T) {
 	w.waitForRestart(b, a)
 }
 
-// checkPeerURLs returns an error if the peer URLs in the server's own etcd member differ from at,
-// which maps member IDs to URLs.
+// checkPeerURLs returns an error unless the server's own etcd member has the expected peer URLs.
+// The at argument maps each member ID to its expected URL.
 func (s *testServer) checkPeerURLs(at map[uint64]string) (err error) {
 	s.member.catalogEtcd.Inspect(func(e *etcd.Server) {
 		if e == nil {

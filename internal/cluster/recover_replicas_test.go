@@ -81,7 +81,8 @@ func (m *mirroredVolume) Dial(_ context.Context, _ *argonv1.Volume, r *argonv1.R
 	return mirror.NewLocalLink(session), info, nil
 }
 
-// attach attaches the volume while one replica, or noReplica, is unreachable.
+// attach attaches the volume while the given replica is unreachable. Pass noReplica to make all
+// replicas reachable.
 func (m *mirroredVolume) attach(unreachable uint32) {
 	m.t.Helper()
 	m.unreachable.Store(unreachable)

@@ -266,8 +266,8 @@ func TestRestoreBackup(t *testing.T) {
 	}
 }
 
-// TestBadBackups checks that incomplete and foreign backups are rejected and leave the directory
-// unchanged.
+// TestBadBackups checks that incomplete backups and backups of another cluster are rejected, and
+// leave the directory unchanged.
 func TestBadBackups(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// silentVoter accepts raft streams and never sends on them, like a peer after a cut link is
-// restored.
+// silentVoter accepts Raft streams and never sends on them. It simulates a peer whose TCP
+// connections are still stalled after a network outage.
 type silentVoter struct{ opened, ended chan struct{} }
 
 // ServeHTTP implements http.Handler.
@@ -33,9 +33,9 @@ func (v silentVoter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	v.ended <- struct{}{}
 }
 
-// TestSilentStreamEndsBeforeALease checks that a voter whose link was cut reconnects to the leader
-// within one lease period. Otherwise, if another server failed, the leader would lose its quorum,
-// and the next leader would restart the failed server's lease from its full TTL.
+// TestSilentStreamEndsBeforeALease checks that a voter reconnects to the etcd leader within one
+// lease period after a network outage. Otherwise the failure of another server would cause a loss
+// of quorum, and the next leader would reset the failed server's lease to its full TTL.
 func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

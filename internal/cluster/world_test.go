@@ -55,9 +55,9 @@ type testCluster struct {
 func newTestCluster(t *testing.T) *testCluster {
 	t.Helper()
 	w := &testCluster{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256))}
-	// The first TempDir call registers the cleanup that removes the directories. If it were
-	// registered after ours, it would run while etcd is still using them, and etcd would exit the
-	// process.
+	// Call TempDir before registering our cleanup. Cleanups run in reverse order, and the first
+	// TempDir call registers the one that removes the directories. If that ran while etcd was still
+	// using them, etcd would exit the process.
 	t.TempDir()
 	t.Cleanup(func() {
 		// Stop all servers concurrently, or the last ones would wait for a quorum.
@@ -99,8 +99,8 @@ func (w *testCluster) server() *testServer {
 		Dir: w.t.TempDir(), Address: fmt.Sprintf("%s%d", w.prefix, len(w.all)+1),
 		Ports:    identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443},
 		Capacity: &argonv1.Resources{Cpus: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30},
-		// Up to five etcd members share a CPU, possibly with other tests, and must not lose their
-		// leader because they are slow.
+		// Use long timeouts. Up to five etcd members share a CPU, possibly with other tests, and
+		// slowness must not trigger an election.
 		Heartbeat: 150 * time.Millisecond, Election: 1500 * time.Millisecond,
 		CatalogQuota: w.quota,
 		Log:          slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})),

@@ -40,8 +40,8 @@ type realServer struct {
 	address string
 	guests  *fake.Hypervisor
 	stop    func()
-	// upstream is the name of the server from which this one most recently started following the
-	// catalog.
+	// upstream is the name of the server that this server most recently subscribed to for catalog
+	// updates.
 	upstream atomic.Value
 }
 
@@ -159,7 +159,7 @@ func TestServerWithPartialCatalog(t *testing.T) {
 	for i := range 6 {
 		callUntil(t, last.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: fmt.Sprint("v", i), SizeBytes: 1 << 20, Replicas: 1}, anyResponse)
 	}
-	// own queries s for the volumes that concern the fourth server.
+	// own asks server s which volumes concern the fourth server, and returns their names.
 	own := func(s *realServer) (names []string) {
 		all := callUntil(t, s.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, anyResponse).GetVolumes()
 		for _, v := range all {
@@ -175,10 +175,10 @@ func TestServerWithPartialCatalog(t *testing.T) {
 		}
 		return names
 	}
-	// The fourth server temporarily holds the whole catalog while an RPC that it serves needs all
-	// records, and for a minute or two if the voters were too busy to send it updates. The
-	// controller may move a replica in the meantime, so the expected list is reread on each
-	// iteration.
+	// The fourth server normally holds only the records that concern it, but can temporarily hold
+	// the whole catalog: while it serves an RPC that needs all records, and for a minute or two if
+	// the voters were too busy to send it updates. The controller may move a replica during this
+	// wait, so the expected list is reread on each iteration.
 	deadline := time.Now().Add(4 * time.Minute)
 	for got, want := volumesKnown(t, last), own(last); !slices.Equal(got, want); got, want = volumesKnown(t, last), own(first) {
 		if time.Now().After(deadline) {
@@ -205,8 +205,8 @@ func runningOn(on string) func(*argonv1.GetMachineResponse) bool {
 	}
 }
 
-// A server follows its assignments through a relay server. If the relay is lost, the server follows
-// a voter instead, and no guest stops.
+// A server receives its workload assignments through a relay. If the relay fails, the server gets
+// them from a voter instead, and no guest stops.
 func TestRelay(t *testing.T) {
 	c, first := startCluster(t, 1)
 	relay := c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_VOTE) // No storage role, so no volume is lost with the relay.

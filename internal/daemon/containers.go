@@ -14,8 +14,8 @@ import (
 
 // This file constructs the components that run app instances.
 
-// newEngine constructs the container engine. Successive containers of an instance share one
-// directory, so that its logs are preserved.
+// newEngine constructs the container engine. An instance keeps the same directory when its
+// container is replaced, so that its logs are preserved.
 func newEngine(p paths, runner proc.Runner) (*container.Engine, error) {
 	shimPath, err := helpers.Shim(p.dir)
 	if err != nil {

@@ -44,29 +44,32 @@ type Options struct {
 	Version string
 	// Hypervisor runs guests.
 	Hypervisor hypervisor.Hypervisor
-	// Supervisor kills the guests when the deadline passes.
+	// Supervisor kills the guests if the server's lease is not renewed in time.
 	Supervisor Supervisor
 	// StopTimeout is how long a graceful stop waits for machines to migrate or shut down. Zero
 	// means no wait.
 	StopTimeout time.Duration
 	// StartLimit is the maximum number of machines starting concurrently. Zero means unlimited.
 	StartLimit int
-	// Containment describes how guests are killed and limited, and Confinement which users they run
-	// as. Both are reported in the server's record.
+	// Containment describes the mechanisms that kill guests and limit their resources. Confinement
+	// describes the Unix users that guests run as. Both are reported in the server's record.
 	Containment, Confinement string
-	// NoOutboundReason explains why guests have no outbound network access. It is empty if they do.
+	// NoOutboundReason explains why guests have no outbound network access. It is empty if they
+	// have access.
 	NoOutboundReason string
 	// smallCluster is the largest cluster size at which every server holds the whole catalog. Zero
 	// selects the default.
 	smallCluster int
-	// relays is the number of relays to run in a cluster that is too small to need any.
+	// relays, if nonzero, makes the cluster run this many relays even if it is too small to need
+	// any.
 	relays int
-	// users assigns the guests' users, and fdStore keeps sockets open across restarts. If they are
-	// unset, guests run as the daemon's user and no sockets are stored.
+	// The users field assigns a Unix user to each guest, and fdStore keeps sockets open across
+	// daemon restarts. If they are unset, guests run as the daemon's user and no sockets are
+	// stored.
 	users   confine.Users
 	fdStore storage.FDStore
-	// runner runs the processes of app instances, and guests gives access to the processes of all
-	// workloads on this server. Both are nil if the server runs no workloads.
+	// The runner field runs the processes of app instances. The guests field gives access to the
+	// processes of all workloads on this server. Both are nil if the server runs no workloads.
 	runner, guests proc.Runner
 	Log            *slog.Logger
 }
@@ -158,8 +161,8 @@ type server struct {
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	nics      *hostnic.NICs
-	// enrollment holds the listeners and the server's address, which Options.Address lacks if Init
-	// or Join chose it.
+	// enrollment holds the listeners and the server's address. Use this address rather than
+	// Options.Address, which is empty if Init or Join chose the address.
 	enrollment *enrollment.Enrollment
 	// ready is closed once the member components are available, and stopped once they have stopped
 	// or failed to start.

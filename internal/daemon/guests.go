@@ -72,8 +72,8 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	return err
 }
 
-// cancelWhen calls cancel when lost is closed. The returned function stops the watching goroutine
-// and waits for it.
+// cancelWhen starts a goroutine that calls cancel when the lost channel is closed. The returned
+// function stops that goroutine and waits for it.
 func cancelWhen(lost, done <-chan struct{}, cancel func()) func() {
 	ended, stop := make(chan struct{}), make(chan struct{})
 	go func() {

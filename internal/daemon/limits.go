@@ -10,9 +10,11 @@ import (
 	"github.com/argon-cluster/argon/internal/rpc"
 )
 
-// Limits for each confined server at this server's ports (docs/decisions/0066).
+// These limits apply to each confined server that connects to this server's ports
+// (docs/decisions/0066).
 const (
-	// maxAPIConnections allows for a burst of first requests, each of which dials a connection.
+	// maxAPIConnections is high enough for a burst of requests from a server that has no connection
+	// yet, because each of those requests dials its own connection.
 	maxAPIConnections = 1024
 	maxAPIRequests    = 4096
 	maxAPIBytes       = 256 << 20

@@ -54,10 +54,10 @@ func (s *server) listenAt(ctx context.Context, address string) (*enrollment.List
 	return &enrollment.Listeners{API: api, Data: data}, nil
 }
 
-// listenUnix creates a socket that only its owner can use. Other users can traverse the directory
-// (see package confine), so the mode must be private from the start. It is set on the descriptor
-// before bind, and Linux copies it to the new socket file. The caller holds the directory lock, so
-// any existing socket is stale.
+// listenUnix creates a socket that only its owner can use. Other Unix users can traverse the
+// directory (see package confine), so the socket's mode must be private from the start. The mode is
+// therefore set on the descriptor before bind, and Linux copies it to the new socket file. Any
+// existing socket is stale, because the caller holds the directory lock.
 func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove stale admin socket: %w", err)

@@ -53,7 +53,8 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	stop := context.AfterFunc(ctx, func() {
 		defer close(leaving)
 		defer cancelLoops()
-		// Guests keep running if the daemon is restarting or has failed.
+		// Shut down the guests only on a deliberate stop. They keep running if the daemon is
+		// restarting or has failed.
 		if errors.Is(context.Cause(ctx), context.Canceled) {
 			m.agent.Leave(loopsCtx, s.StopTimeout)
 		}
@@ -70,7 +71,8 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	return errors.Join(err, ignoreCancel(base.Wait()))
 }
 
-// restartTime is how long the next daemon has to take over the lease.
+// restartTime is how long the lease is extended for a daemon restart. The next daemon must take
+// over the lease within this time.
 const restartTime = 15 * time.Second
 
 // holdLease extends the lease so that guests keep running across a restart. If that fails, the
@@ -81,9 +83,9 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 	}
 }
 
-// limitLease returns a callback that shortens two deadlines to the end of a normal-length lease:
-// the time until which the supervisor lets guests run, and the time until which the kernel answers
-// for the guests' addresses.
+// limitLease returns a callback that undoes the lease extension made for a daemon restart. It
+// shortens two deadlines to the end of a normal-length lease: how long the supervisor lets guests
+// run, and how long the kernel answers for the guests' IP addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
 		return errors.Join(s.Supervisor.LimitDeadline(ctx, until), m.networks.LimitLease(until))

@@ -42,9 +42,9 @@ func OpenStopped(dir string, create bool) (*Stopped, error) {
 // Close unlocks the directory.
 func (s *Stopped) Close() error { return s.lock.Close() }
 
-// PrepareRecovery reads the state from which a cluster can be recovered. name and address apply to
-// a directory that does not belong to a server yet; an empty address is detected automatically. For
-// votersGone, see recovery.RecoverOptions.
+// PrepareRecovery reads the state from which a cluster can be recovered. The name and address
+// arguments are used only if the directory does not belong to a server yet; an empty address is
+// detected automatically. For votersGone, see recovery.RecoverOptions.
 func (s *Stopped) PrepareRecovery(ctx context.Context, file, name, address, version string, votersGone bool) (*recovery.Recovery, error) {
 	m, err := cluster.Open(cluster.Options{Dir: s.dir})
 	if err != nil && !errors.Is(err, pki.ErrSuperseded) {
@@ -61,7 +61,7 @@ func (s *Stopped) PrepareRecovery(ctx context.Context, file, name, address, vers
 	})
 }
 
-// Rejoin joins the server to the current incarnation of its cluster.
+// Rejoin joins the server to its cluster again after the cluster has been recovered without it.
 func (s *Stopped) Rejoin(ctx context.Context, address, token, version string) (*argonv1.Server, string, error) {
 	return recovery.Rejoin(ctx, s.dir, address, token, version, time.Now())
 }

@@ -61,8 +61,8 @@ func acquirePrerequisites(ctx context.Context, o *Options) (*prerequisites, erro
 	return g, o.resolveEndpoints(ctx, g)
 }
 
-// checkFreeSpace fails if there is too little free space to start, even after releasing the
-// ballast.
+// checkFreeSpace fails if there is too little free space to start, even after deleting the ballast
+// file that reserves space for the catalog.
 func checkFreeSpace(dir string, b *host.Ballast) error {
 	if err := b.Check(); err != nil {
 		return err
@@ -156,9 +156,9 @@ func (o *Options) reportStatus(ctx context.Context, serving bool, text string) {
 	}
 }
 
-// reportCondition tells the service manager that the server is serving, and updates the status line
-// as the server joins a cluster and reaches a quorum. The server counts as serving before it has a
-// quorum, because a host's boot must not depend on other hosts.
+// reportCondition tells the service manager that startup is complete, and updates the status line
+// as the server joins a cluster and reaches a quorum. Startup is reported as complete even without
+// a quorum, because a host's boot must not depend on other hosts.
 func (s *server) reportCondition(ctx context.Context) error {
 	for _, step := range []struct {
 		text  string

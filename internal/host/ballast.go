@@ -39,18 +39,19 @@ const (
 	// 1/ballastDivisor of the total.
 	ballastBytes   = 48 << 20
 	ballastDivisor = 16
-	// The file is released when free space drops below its size divided by releaseDivisor, and
-	// recreated when free space reaches recreateFactor times its size. Releasing it leaves at most
-	// ReservedBytes free, so volumes cannot consume the released space.
+	// The ballast file is deleted when free space drops below the file's size divided by
+	// releaseDivisor. It is recreated when free space reaches recreateFactor times its size.
+	// Deleting it leaves at most ReservedBytes free, and volumes may not use that reserve, so they
+	// cannot consume the freed space.
 	releaseDivisor = 3
 	recreateFactor = 3
 	// ballastTick is the interval between free space checks. Each costs one system call.
 	ballastTick = 250 * time.Millisecond
 )
 
-// OpenBallast creates the ballast file if there is enough free space, and releases it if the file
-// system is full. A missing file was either released or never fit, so the file system counts as
-// full until the file can be created.
+// OpenBallast creates the ballast file if there is enough free space, and deletes it if the file
+// system is full. If the file is missing, it was either deleted to free space or never fit. The
+// file system therefore counts as full until the file can be created.
 func OpenBallast(dir string, log *slog.Logger) (*Ballast, error) {
 	b := &Ballast{dir: dir, log: log, changed: make(chan struct{}, 1)}
 	_, total, err := DiskSpace(dir)
@@ -82,7 +83,8 @@ func AvailableSpace(dir string) (free, total uint64, err error) {
 	return free - min(free, ReservedBytes), total, err
 }
 
-// Full reports whether the file system is full and the catalog is using its reserve.
+// Full reports whether the file system is full, so that the catalog is using the space that the
+// ballast file reserved for it.
 func (b *Ballast) Full() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A workload that saturates two CPUs is reported immediately, and its average decays once it is
-// idle.
+// A workload that saturates two CPUs shows its full usage immediately, and its average decays once
+// it is idle.
 func TestWorkloadCPU(t *testing.T) {
 	var w WorkloadCPU
 	now, used := time.Now(), time.Hour

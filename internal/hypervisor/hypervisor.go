@@ -18,7 +18,8 @@ import (
 // Acceleration is the mechanism that executes a guest's vCPUs.
 type Acceleration string
 
-// Acceleration modes. Auto can only be requested; a probe resolves it to one of the other modes.
+// These are the acceleration modes. Auto appears only in requests; a probe resolves it to one of
+// the other modes.
 const (
 	Auto Acceleration = "auto"
 	KVM  Acceleration = "kvm"
@@ -166,15 +167,16 @@ type Network struct {
 	NIC NIC
 	// BootROM enables network boot (PXE) from this interface.
 	BootROM bool
-	// Device is the open TAP device of a Tap interface. The caller keeps ownership and closes it
-	// once the guest has the interface, which then disappears when the guest exits.
+	// Device is the open TAP device of a Tap interface. The caller keeps ownership of the file, and
+	// closes it once the interface is attached to the guest. The TAP device then disappears when
+	// the guest exits.
 	Device *os.File
 	// MTU is advertised to the guest. Zero selects the default.
 	MTU int
 	// The following fields apply only to Veth interfaces; with other kinds, the guest requests its
-	// addresses itself. End is the name of the veth end that moves into the guest, and Addresses
-	// and Gateways are the configuration of that end. Drop deletes the veth pair if no guest has
-	// taken it. Drop is nil for other kinds.
+	// addresses itself. End names the end of the veth pair that moves into the guest's network
+	// namespace. Addresses and Gateways configure that end. Drop deletes the veth pair if no guest
+	// has taken it, and is nil for other kinds.
 	End       string
 	Drop      func()
 	Addresses []netip.Prefix
@@ -222,11 +224,11 @@ const (
 	// Switchover means that the guest is paused while the last of its state is sent to the
 	// destination.
 	Switchover RunState = "leaving"
-	// Halted means that the guest's process was stopped by a signal, and runs nothing until another
-	// signal continues it.
+	// Halted means that the guest's process was stopped by a signal such as SIGSTOP. The guest does
+	// not run until the process receives SIGCONT.
 	Halted RunState = "halted"
-	// Migrated means that all of the guest's state has reached the destination. It runs here again
-	// only if Resume is called.
+	// Migrated means that all of the guest's state has reached the migration's destination. The
+	// guest runs on the source server again only if Resume is called.
 	Migrated RunState = "left"
 )
 
@@ -265,7 +267,8 @@ type Probe struct {
 
 // Hypervisor starts guests and finds running ones. It is safe for concurrent use.
 type Hypervisor interface {
-	// Probe determines which acceleration can actually run an ordinary guest.
+	// Probe determines which acceleration mode, such as KVM or emulation, can actually run an
+	// ordinary guest on this server.
 	Probe(ctx context.Context) (Probe, error)
 	// Capabilities returns the workload, disk and network kinds that the driver supports.
 	Capabilities() Capabilities

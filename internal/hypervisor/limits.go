@@ -12,11 +12,13 @@ type Limits struct {
 	DiskBytesPerSecond uint64
 }
 
-// TranslationBytes limits the cache of translated code under emulation.
+// TranslationBytes limits the size of the emulator's cache of translated guest code, for guests
+// that run without KVM.
 const TranslationBytes = 128 << 20
 
 // Overhead returns a conservative estimate of the memory in bytes needed to run a guest, beyond the
-// guest's own memory. This amount is reserved, and a guest whose process exceeds it is killed.
+// guest's own memory. The server reserves this amount, and kills a guest whose process needs more
+// overhead than that.
 func Overhead(cpus int, memory int64, a Acceleration) int64 {
 	const (
 		process   = 96 << 20

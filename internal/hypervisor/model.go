@@ -12,7 +12,8 @@ type Model struct {
 	USBKeyboard bool
 	// CDDrive and FloppyDrive add the drive even if it is empty.
 	CDDrive, FloppyDrive bool
-	// Boot is the first boot device. If BootOnce is set, it overrides Boot until the guest resets.
+	// Boot is the first boot device. If BootOnce is set, it overrides Boot until the guest is
+	// reset.
 	Boot, BootOnce Boot
 	// SecureBoot makes the UEFI firmware boot only signed code.
 	SecureBoot bool
@@ -77,8 +78,8 @@ const (
 	FloppyDrive Bus = "floppy"
 	// TPMStore holds the TPM state. A guest with such a disk gets a TPM.
 	TPMStore Bus = "tpm"
-	// Idle is for a disk that holds the state of a device, such as a TPM, that the guest currently
-	// does not have.
+	// Idle marks a disk that is not attached to any bus. The disk holds the state of a device, such
+	// as a TPM, that is currently absent from the guest's hardware.
 	Idle Bus = "idle"
 )
 

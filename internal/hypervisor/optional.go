@@ -75,9 +75,9 @@ func (c Capabilities) Check(s Spec) error {
 
 // Receiver is a Hypervisor that supports incoming live migration.
 type Receiver interface {
-	// Receive creates a guest that does not boot. The guest waits on IncomingSocket(spec.Dir) for
-	// the state of a Migrator, and then stays paused until Resume. Receive leaves nothing behind on
-	// error.
+	// Receive creates the destination guest of a live migration. The guest does not boot: it waits
+	// on IncomingSocket(spec.Dir) for the state that a Migrator sends, and then stays paused until
+	// Resume. Receive leaves nothing behind on error.
 	Receive(ctx context.Context, spec Spec) (Guest, error)
 }
 
@@ -88,10 +88,9 @@ func IncomingSocket(dir string) string { return filepath.Join(dir, "incoming.soc
 // Migrator is a Guest that supports outgoing live migration.
 type Migrator interface {
 	// Send copies the guest's state over conn while the guest keeps running. It returns nil once
-	// the guest is paused and only the final pass remains. The guest owns conn and the transfer's
-	// resources until Finish or StopSending. If Send ends for any other reason, including
-	// cancellation of ctx, the guest keeps running. progress is called periodically and at least
-	// once.
+	// the guest is paused and only the final pass over memory remains. The guest owns conn and the
+	// transfer's resources until Finish or StopSending is called. If Send fails or ctx is canceled,
+	// the guest keeps running. The progress callback is called periodically and at least once.
 	Send(ctx context.Context, conn net.Conn, progress func(Transfer)) error
 	// Finish sends the remaining state after Send and returns once the destination has all of it.
 	// The guest then stays paused until Resume. After an error, the guest may have resumed.
@@ -116,9 +115,9 @@ type Transfer struct {
 
 // Restorer is a Hypervisor that can restore guests from saved memory.
 type Restorer interface {
-	// Restore creates a guest from memory saved by a Saver. It returns after reading memory to
-	// io.EOF, with the guest paused until Resume. On error, nothing is left behind and no vCPU has
-	// run.
+	// Restore creates a guest from the state that a Saver saved. It returns after reading the whole
+	// stream, and the guest stays paused until Resume. On error, nothing is left behind and no vCPU
+	// has run.
 	Restore(ctx context.Context, spec Spec, memory io.Reader) (Guest, error)
 }
 
@@ -127,11 +126,11 @@ type Saver interface {
 	// PrepareSave does preparatory work that shortens Save, and reports whether the guest can keep
 	// running while its memory is saved.
 	PrepareSave(ctx context.Context) (SaveMode, error)
-	// Save saves the current memory and device state of a paused guest. If live is true, which
-	// PrepareSave must have allowed, Save returns as soon as the guest is running again, and reads
-	// from Saved.Memory block until data is available. Otherwise Save returns once everything is
-	// saved, with the guest still paused. After an error the guest may also be paused; Resume
-	// resumes it.
+	// Save saves the current memory and device state of a paused guest. The live flag may be set
+	// only if PrepareSave allowed it. A live save returns as soon as the guest is running again,
+	// and reading Saved.Memory then blocks until data is available. Any other save returns once
+	// everything is saved, with the guest still paused. After an error the guest may be left
+	// paused, and Resume restarts it.
 	Save(ctx context.Context, live bool) (Saved, error)
 	// DropSave releases the resources of a PrepareSave that was not followed by Save. It is a no-op
 	// at any other time.
@@ -148,8 +147,9 @@ type SaveMode struct {
 
 // Saved is the result of Save.
 type Saved struct {
-	// Memory returns io.EOF after the complete state has been read, and a different error if the
-	// state is truncated. The caller must close it and may do so at any time.
+	// Memory is the stream of saved state. Reading it returns io.EOF after the complete state, and
+	// a different error if the state is truncated. The caller must close it and may do so at any
+	// time.
 	Memory io.ReadCloser
 	// Stopped is when the guest was paused, and Pause is how long the pause lasted. Pause is 0 if
 	// the guest is still paused.
@@ -190,8 +190,8 @@ type Resizer interface {
 	Resize(ctx context.Context, to Size) error
 }
 
-// Size is a guest's vCPU count and memory size. The memory size includes memory that the guest does
-// not hold yet but may claim at any time.
+// Size is a guest's vCPU count and memory size. The memory size includes hot-plugged memory that
+// has been offered to the guest but not yet accepted, because the guest can accept it at any time.
 type Size struct {
 	CPUs        int
 	MemoryBytes int64
@@ -229,8 +229,8 @@ type SecretReloader interface {
 
 // Publisher is a Guest whose published ports can be changed while it runs.
 type Publisher interface {
-	// SetPorts forwards exactly the wanted ports and removes all other forwards, regardless of
-	// which process created them.
+	// SetPorts makes the given ports the guest's only port forwards. It removes all other forwards,
+	// regardless of which process created them.
 	SetPorts(ctx context.Context, wanted []Port) error
 }
 
@@ -238,8 +238,9 @@ type Publisher interface {
 type GuestAgent interface {
 	// Info queries the guest agent. It returns ErrNoAgent if no agent responds.
 	Info(ctx context.Context) (Info, error)
-	// SetClock has the guest agent set the guest's clock, which stops during a pause, to the host's
-	// time. It returns ErrNoAgent if no agent responds.
+	// SetClock asks the guest agent to set the guest's clock to the host's time. This is needed
+	// because the guest's clock stops while the guest is paused. SetClock returns ErrNoAgent if no
+	// agent responds.
 	SetClock(ctx context.Context) error
 }
 

@@ -21,7 +21,7 @@ type Registry struct {
 }
 
 // NewRegistry returns a registry of the given drivers, in order of preference. It skips nil
-// drivers, so a caller can pass a driver that the host may not support.
+// drivers, so a caller can pass nil for a driver that is unavailable on this host.
 func NewRegistry(drivers ...Hypervisor) Registry {
 	return Registry{drivers: slices.DeleteFunc(slices.Clone(drivers), func(h Hypervisor) bool { return h == nil })}
 }

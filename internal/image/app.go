@@ -25,8 +25,8 @@ const AppDisk Format = "app-disk"
 // RegistryScheme is the URL prefix of an image in a registry, as in oci://nginx:1.27.
 const RegistryScheme = "oci://"
 
-// ClusterScheme is the URL prefix that names one of this cluster's app images as the source of a
-// disk, as in image://nginx.
+// ClusterScheme is the URL prefix for building a disk from an app image that is already stored in
+// this cluster, as in image://nginx.
 const ClusterScheme = "image://"
 
 // Apps converts app images to a single archive format.

@@ -14,8 +14,8 @@ import (
 	"strings"
 )
 
-// measure validates a disk and determines its virtual size. Disks that would make QEMU open other
-// files on this server are rejected before QEMU sees them.
+// measure validates a disk image and determines its virtual size. If the image would make QEMU open
+// other files on this server, it is rejected before QEMU sees it.
 func (s *Store) measure(ctx context.Context, g *Received, d *disk) error {
 	if d.empty {
 		return checkSize(uint64(d.virtual))
@@ -47,8 +47,9 @@ func (s *Store) measure(ctx context.Context, g *Received, d *disk) error {
 	return s.checkDataFits(ctx, g, *d)
 }
 
-// checkDataFits returns an error if the disk's data does not fit on this server. It measures for
-// qcow2 output, which counts only non-zero data; a raw measurement would include holes.
+// checkDataFits returns an error if the disk's data does not fit on this server. It estimates the
+// size as if the disk were converted to qcow2, because that estimate counts only non-zero data. An
+// estimate for the raw format would include holes.
 func (s *Store) checkDataFits(ctx context.Context, g *Received, d disk) error {
 	out, err := s.run(ctx, g.input(d), "measure", "--output=json", "--image-opts", "-O", "qcow2")
 	if err != nil {
@@ -170,8 +171,8 @@ func (s *Store) run(ctx context.Context, disk operand, args ...string) ([]byte, 
 // defect, so its output can be larger than the file.
 const maxToolOutput = 1 << 20
 
-// limitedBuffer keeps the first maxToolOutput bytes written to it. Only one goroutine writes at a
-// time, even when it is both stdout and stderr.
+// limitedBuffer keeps the first maxToolOutput bytes written to it. It needs no lock, because
+// package exec writes from only one goroutine when stdout and stderr are the same writer.
 type limitedBuffer struct{ data []byte }
 
 // Write implements io.Writer.
@@ -205,7 +206,7 @@ func explainTool(what string, out []byte, err error) error {
 	return notImagef("%s: %s", what, line)
 }
 
-// scanProgress splits at the carriage returns of a progress display.
+// scanProgress is a bufio.SplitFunc that splits progress output at carriage returns.
 func scanProgress(data []byte, atEOF bool) (int, []byte, error) {
 	if i := bytes.IndexAny(data, "\r\n"); i >= 0 {
 		return i + 1, data[:i], nil

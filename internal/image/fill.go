@@ -7,14 +7,14 @@ import (
 	"os"
 )
 
-// Fill writes the file's only disk to an NBD export, which must be zeroed and at least as large as
-// the disk.
+// Fill writes the single disk in the received file to the NBD export at uri. The export must be
+// zeroed and at least as large as that disk.
 func (g *Received) Fill(ctx context.Context, uri string, progress func(Progress)) error {
 	return g.WriteDisk(ctx, 0, uri, progress)
 }
 
 // Spool is a temporary file for data in transit. It is deleted when closed. Writes fail with
-// ErrNoSpace once the free space that the store may use for images is exhausted.
+// ErrNoSpace once the space available to images is exhausted.
 type Spool struct {
 	file *os.File
 	to   io.Writer

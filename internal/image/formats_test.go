@@ -172,7 +172,8 @@ func TestFormats(t *testing.T) {
 	}
 }
 
-// withSnapshot returns a valid qcow2 file whose length is not a multiple of the sector size.
+// withSnapshot returns a valid qcow2 file with an internal snapshot, which makes the file's length
+// not a multiple of the sector size.
 func withSnapshot(t *testing.T, disk []byte) []byte {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "a.qcow2")
@@ -273,8 +274,9 @@ func replaced(t *testing.T, b []byte, old, with string) []byte {
 	return bytes.Replace(b, []byte(old), append([]byte(with), make([]byte, max(0, len(old)-len(with)))...)[:max(len(old), len(with))], 1)
 }
 
-// manyGrains returns a VMDK whose directory entries all point to the first grain table. If grains
-// is set, that table's entries all point to one grain.
+// manyGrains returns a VMDK in which every grain directory entry points to the first grain table.
+// If the grains argument is true, every entry of that table also points to the same grain (data
+// block).
 func manyGrains(t *testing.T, vmdk []byte, grains bool) []byte {
 	t.Helper()
 	h, err := parseVMDK(vmdk)
@@ -419,8 +421,8 @@ func TestMalformedImages(t *testing.T) {
 	}
 }
 
-// formatOf returns Raw for the gzip bomb, so that it passes format detection and reaches the size
-// limit.
+// formatOf returns the format to request when importing b. For the gzip bomb it returns Raw, so
+// that the file passes format detection and reaches the size limit.
 func formatOf(b []byte) Format {
 	if len(b) > 60_000 && len(b) < 70_000 && b[0] == 0x1f {
 		return Raw

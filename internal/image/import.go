@@ -42,8 +42,8 @@ type Progress struct {
 	Done, Total int64  // bytes; Total is 0 if unknown
 }
 
-// Staged is an imported image that is not yet in the catalog. List omits it until Done is called,
-// so that it is not mistaken for an orphan.
+// Staged is an imported image that is not yet recorded in the catalog. Store.List omits the image
+// until Done is called, so that its file is not mistaken for an orphan that has no catalog record.
 type Staged struct {
 	Format Format
 	Hints  Hints
@@ -180,7 +180,7 @@ func (g *Received) Disks() []int64 {
 	return sizes
 }
 
-// raw returns a raw file with the only disk, and its size.
+// raw returns the received file's single disk as a raw file, together with the disk's size.
 func (g *Received) raw(ctx context.Context, progress func(Progress)) (*os.File, int64, error) {
 	d := g.disks[0]
 	if g.Format == Raw {

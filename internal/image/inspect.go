@@ -180,9 +180,10 @@ func checkSize(n uint64) error {
 	return nil
 }
 
-// checkRaw rejects a raw disk that is shorter than its partition table declares. The check is
-// skipped if the user specified the raw format (trusted), because the last of a set of
-// cylinder-aligned partitions can extend beyond the disk.
+// checkRaw rejects a raw disk that is shorter than the size that its partition table declares. The
+// check is skipped if trusted is set, which means that the user specified the raw format. This
+// override is needed because the last partition of an intact disk can extend beyond the disk's end
+// if partitions are aligned to cylinders.
 func checkRaw(r io.ReaderAt, size int64, trusted bool) error {
 	if err := checkSize(uint64(size)); err != nil || trusted {
 		return err

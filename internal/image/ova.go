@@ -36,8 +36,8 @@ type Hints struct {
 	Networks int
 }
 
-// section is the byte range of a member within the archive. Members are read in place, so nothing
-// is extracted and member names are never used as paths.
+// section is the byte range of one file within the OVA's tar archive. Files are read in place, so
+// nothing is extracted and their names are never used as paths.
 type section struct{ off, size int64 }
 
 // readOVA parses an OVA (DMTF DSP0243) and returns its disks in the machine's order.

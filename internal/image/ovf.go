@@ -140,9 +140,10 @@ func ovfMAC(s string) string {
 	return mac
 }
 
-// drives returns the host resources of the machine's disks in firmware order: by controller
-// address, then by address on the controller. Items without an address keep their document order.
-// first is the first disk's controller.
+// drives returns the OVF HostResource references of the machine's disks, in the order in which
+// firmware enumerates them: by controller address, then by address on the controller. Items without
+// an address keep their order in the descriptor. The result named first is the controller of the
+// first disk.
 func drives(items []ovfItem) (hosts []string, first ovfItem) {
 	type place struct {
 		controller, address int

@@ -82,7 +82,8 @@ func TestOVFDescriptors(t *testing.T) {
 	}
 }
 
-// An OVA with only a blank disk has nothing to write and cannot become an image.
+// An OVA that contains only a blank disk has no data to write to a volume, and cannot be imported
+// as an image.
 func TestOnlyAnEmptyDisk(t *testing.T) {
 	description := `<Envelope><DiskSection><Disk diskId="d" capacity="3" capacityAllocationUnits="byte * 2^20"/></DiskSection><VirtualSystem/></Envelope>`
 	ova := tarOf(t, entry{"a.ovf", []byte(description)}, entry{"a.mf", nil})

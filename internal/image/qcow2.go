@@ -9,7 +9,8 @@ type qcow2Header struct {
 	clusterBits uint32
 	l1Entries   uint32
 	l1Offset    uint64
-	// subclusters is set for extended L2 entries, and zstd if compressed clusters do not use deflate.
+	// subclusters is set if the file uses extended L2 entries. zstd is set if compressed clusters
+	// use zstd instead of deflate.
 	subclusters, zstd bool
 }
 

@@ -39,7 +39,8 @@ func checkQCOW2Tables(r io.ReaderAt, size int64, h qcow2Header) error {
 	if err := w.read(l1, h.l1Offset); err != nil {
 		return err
 	}
-	// Each L2 table has its own cluster. The bound stops a file that repeats one table.
+	// In a valid file each L2 table occupies its own cluster, so there cannot be more tables than
+	// clusters. This limit rejects a malicious file that references one table many times.
 	tablesLeft := w.fileSize / w.clusterSize()
 	perTable := w.clusterSize() / w.entrySize() * w.clusterSize()
 	for guest := uint64(0); len(l1) > 0 && guest < h.size; l1, guest = l1[8:], guest+perTable {
@@ -119,7 +120,9 @@ func (w *qcow2Walk) checkCompressed(entry uint64) error {
 	if end <= w.fileSize {
 		return nil
 	}
-	// Each cluster takes at least a byte of the last sector, which bounds the work.
+	// Each compressed cluster that ends in the file's last sector occupies at least one byte of it.
+	// A valid file therefore has no more such clusters than a sector has bytes, which limits how
+	// many must be decompressed.
 	if w.decompressed++; offset >= w.fileSize || w.decompressed > sector {
 		return w.truncated()
 	}

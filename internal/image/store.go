@@ -31,7 +31,8 @@ var ErrNoSpace = errors.New("no space left for the image")
 // ErrChecksum indicates that the data does not match the expected checksum.
 var ErrChecksum = errors.New("wrong checksum")
 
-// ErrUnpackLimit identifies the cluster setting as the limit that an unpacked app image exceeded.
+// ErrUnpackLimit indicates that an unpacked app image exceeded the limit in the cluster's
+// max-unpacked-image setting.
 var ErrUnpackLimit = errors.New("that is the cluster's max-unpacked-image setting")
 
 // Options configures a Store.

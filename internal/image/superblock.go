@@ -5,8 +5,9 @@ import (
 	"math/bits"
 )
 
-// declaredSize returns the size in bytes that a raw disk's partition table or superblock gives,
-// and the name of that structure. The size is 0 if head has nothing that declares one.
+// declaredSize returns a raw disk's size in bytes according to its partition table or superblock,
+// and the name of that structure. head is the start of the disk. The size is 0 if head contains no
+// structure that declares a size.
 func declaredSize(head []byte) (size uint64, what string) {
 	if end := partitionsEnd(head); end > 0 {
 		return end, "partition table"

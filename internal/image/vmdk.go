@@ -22,7 +22,8 @@ type vmdkHeader struct {
 const (
 	vmdkSector     = 512
 	vmdkCompressed = 1 << 16
-	// vmdkAtEnd as the directory offset means that the footer holds the real offset.
+	// vmdkAtEnd is a special value for the grain directory offset in the header. It means that the
+	// real offset is in the file's footer.
 	vmdkAtEnd = 1<<64 - 1
 	// vmdkMaxDescriptor limits how much of a descriptor is read, in bytes.
 	vmdkMaxDescriptor = 64 << 10

@@ -36,8 +36,9 @@ type xzScanner struct {
 	r   io.Reader
 	err error
 
-	// The scanner discards the next skip bytes, collects the following need bytes in part, and
-	// passes them to the callback stored in the then field.
+	// The scanner first discards the number of bytes in the skip field. It then collects the number
+	// of bytes in the need field into the part buffer, and passes them to the callback in the then
+	// field.
 	skip, need int
 	then       func(part []byte) error
 	part       []byte
@@ -213,7 +214,8 @@ func xzWindow(header []byte) (int64, error) {
 			more = header[at]&0x80 != 0
 		}
 	}
-	// Other filters would precede LZMA2, but the library supports none.
+	// An xz block can list other filters before LZMA2, but the xz library supports none of them, so
+	// LZMA2 must come first.
 	if at+2 >= len(header) || header[at] != 0x21 || header[at+1] != 1 {
 		return 0, bad
 	}

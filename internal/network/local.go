@@ -7,10 +7,11 @@ import (
 	"net/netip"
 )
 
-// LocalAddress returns the loopback address and port from which a guest's port is forwarded on this
-// host. The result depends only on the arguments, so it need not be stored, and a restarted daemon
-// finds it again regardless of what has been published since. Several servers may share a host. The
-// probability that two guest ports collide is 1 in 200 billion.
+// LocalAddress returns the loopback address and port on this host that are forwarded to a guest's
+// port. The result depends only on the arguments, so it need not be stored, and a restarted daemon
+// computes the same result regardless of which ports have been published since. The server ID is an
+// input because several servers may share a host. The probability that two guest ports collide is 1
+// in 200 billion.
 func LocalAddress(serverID, guestID string, guestPort uint16) netip.AddrPort {
 	const firstPort, ports = 10000, 50000
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%s/%d", serverID, guestID, guestPort))

@@ -21,10 +21,11 @@ type Publication struct {
 	Machine string // the machine's name, for messages
 	// ServerID is the server that runs the machine, or empty if it is not running.
 	ServerID string
-	// Placement identifies one start of the machine. Open connections are closed when it changes.
+	// Placement identifies one run of the machine, and changes when the machine is started again.
+	// Open connections are closed when it changes.
 	Placement uint64
-	// Unhealthy means that this publication is tried only after the healthy publications of the
-	// same port. A port has several publications if it belongs to the instances of an app.
+	// Unhealthy marks a backend that is tried only after the healthy backends of the same port. A
+	// port that is published by an app has one Publication, and so one backend, per instance.
 	Unhealthy bool
 }
 
@@ -293,9 +294,9 @@ func (l *listener) forward(ctx context.Context, conn net.Conn) {
 	spliceUntil(ctx, conn, guest)
 }
 
-// dialBackend connects to one of the port's backends, and returns a nil guest if none is reachable.
-// The returned context is canceled when that backend is removed. The caller must call end when the
-// connection ends.
+// dialBackend connects to one of the port's backends. The returned connection is nil if no backend
+// is reachable. The returned context is canceled when the chosen backend is removed. The caller
+// must call the returned function when the connection ends.
 func (l *listener) dialBackend(ctx context.Context) (_ context.Context, guest net.Conn, end func()) {
 	for _, pub := range l.candidates() {
 		connCtx, end := l.track(ctx, pub)
@@ -310,7 +311,7 @@ func (l *listener) dialBackend(ctx context.Context) (_ context.Context, guest ne
 }
 
 // track registers a connection to a backend, and returns a context that is canceled when the
-// backend is removed. The caller must call end when the connection ends.
+// backend is removed. The caller must call the returned function when the connection ends.
 func (l *listener) track(ctx context.Context, to Publication) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	c := &forwardedConn{to, cancel}

@@ -20,8 +20,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// This file adapts operations to Connect handlers. Each adapter takes a function that returns the
-// operation's receiver, or an error if this server cannot run the operation yet.
+// This file adapts API operations, which are methods in the ops packages, to Connect handlers. Each
+// adapter takes a function that returns the service on which to call the method. That function
+// returns an error if this server cannot run the operation yet.
 
 // unary runs an operation that has one request and one response.
 func unary[S, Req, Res any](ctx context.Context, req *connect.Request[Req], service func() (S, error), op func(S, context.Context, *Req) (*Res, error)) (*connect.Response[Res], error) {
@@ -74,8 +75,8 @@ func (s callerStream[Req, Res]) Receive() (*Req, error) {
 	return m, fromConnect(err)
 }
 
-// The following methods return the receivers of operations. Only bootstrap and host succeed on a
-// server that is not a cluster member.
+// The following methods return the services on which API operations are called. On a server that is
+// not a cluster member, only the methods named bootstrap and host succeed.
 
 func (a *API) bootstrap() (clusterops.Bootstrap, error) {
 	return clusterops.Bootstrap{Local: a.local}, nil

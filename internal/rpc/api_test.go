@@ -243,8 +243,8 @@ func (w *fixture) agentsPass(ctx context.Context, st *catalog.State) {
 	}
 }
 
-// reconcileVolume applies a volume's desired state as the primary and the agents would, except for
-// scrubs and detaches, which are slow.
+// reconcileVolume applies a volume's desired state, as the primary and the agents would. It does
+// not complete scrubs or detaches, in order to simulate that they are slow.
 func reconcileVolume(v *argonv1.Volume) {
 	var all []uint32
 	for _, r := range v.GetReplicas() {
@@ -352,8 +352,8 @@ func (c fakeConnection) Close() {
 type fakeDisk struct {
 	mu   sync.Mutex
 	data []byte
-	// If fails is set, the number of requests given by after still succeed, and all later requests
-	// return fails.
+	// The fails field injects an error. If it is set, the field named after gives the number of
+	// requests that still succeed, and all later requests return the error.
 	fails error
 	after int
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// A spec that cannot boot an app disk is rejected before the machine is created, and so is a source
-// from which no app disk can be built.
+// Creating a machine that boots from an app image fails up front in two cases: the machine's spec
+// cannot boot such a disk, or no disk can be built from the given source.
 func TestAppDisk(t *testing.T) {
 	w := newFixture(t)
 	for name, format := range map[string]image.Format{"app-disk": image.AppDisk, "debian": image.QCOW2, "app": image.App} {

@@ -41,8 +41,9 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
-	// Do not store entries for calls that entered through a confined server. Such a server could
-	// push other entries out of the audit log, with its own calls or with calls that it forwards.
+	// Do not store audit entries for calls that entered the cluster through a confined server. A
+	// compromised one could flood the audit log, with its own calls or with calls that it forwards,
+	// until older entries are evicted.
 	recorded := !record.Confined(p.View.State().Servers.Get(p.EntryServer(ctx))) && p.Store.Audit.Append(ctx, e) == nil
 	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
 }

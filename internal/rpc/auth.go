@@ -23,16 +23,17 @@ func ForSocket(h http.Handler) http.Handler {
 }
 
 const (
-	// maxAdmission limits the request size in bytes for a caller without a certificate, and
-	// admissionTimeout limits the time to send the request.
+	// maxAdmission limits the request size in bytes for a caller without a certificate, such as a
+	// server that asks to join. admissionTimeout limits how long such a caller may take to send the
+	// request.
 	maxAdmission     = 64 << 10
 	admissionTimeout = 20 * time.Second
 )
 
 // ForTLS attributes every call to the identity in its client certificate, which the TLS layer has
-// verified against the cluster CA. A caller without a certificate may only request admission,
-// download the installer with a token or, as a server, renew its certificate. Those requests are
-// limited in size and duration, and all others are rejected unread.
+// verified against the cluster CA. A caller without a certificate may only ask to join the cluster,
+// download the installer with a token, or renew a server certificate. Those requests are limited in
+// size and duration. Its other requests are rejected without being read.
 func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var c ops.Caller
@@ -79,7 +80,8 @@ func errNoCertificate() *ops.Error {
 		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
 }
 
-// stillKnown reports whether the catalog has the calling server with this certificate serial.
+// stillKnown reports whether the calling server is still in the catalog, with the serial number of
+// the certificate that it presented.
 func stillKnown(st *catalog.State, c ops.Caller) bool {
 	s := st.Servers.Get(c.ID)
 	return s != nil && s.GetCertificateSerial() == c.Serial
@@ -128,7 +130,8 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 	}
 }
 
-// checkedStream authorizes and audits a stream at its first message, which names the object.
+// checkedStream authorizes and audits a streaming call when its first message arrives, because that
+// message names the object that the call acts on.
 type checkedStream struct {
 	connect.StreamingHandlerConn
 	check func(first any) error // nil after it has succeeded

@@ -20,8 +20,8 @@ func (w *fixture) showBalance(assumeRequested bool) *argonv1.ShowBalanceResponse
 	return res
 }
 
-// A pinned machine is reported as skipped. It does not count as moved and does not displace a
-// machine that can move.
+// Rebalancing reports a pinned machine as skipped. The pinned machine does not count as moved, and
+// does not prevent another machine from being moved instead.
 func TestBalanceSkipsPinnedMachines(t *testing.T) {
 	w := newFixture(t)
 	w.addRunningMachine("pinned-1", sized(1024, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER))

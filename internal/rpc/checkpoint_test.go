@@ -371,7 +371,8 @@ func TestConcurrentCheckpointCalls(t *testing.T) {
 			for _, call := range []func(w *fixture) error{c.a, c.b} {
 				go func() { results <- call(w) }()
 			}
-			// The winner waits until the checkpoint is taken, so the loser returns first.
+			// The call that succeeds waits until the checkpoint is taken, so the call that fails
+			// returns first.
 			errs := []error{<-results}
 			w.completeCheckpoints()
 			errs = append(errs, <-results)

@@ -84,8 +84,8 @@ func TestRevokedClient(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, "[LIST client]")
 }
 
-// A client certificate from a version that did not record certificates in the catalog is listed
-// after its first use, and can be revoked.
+// Older versions did not record client certificates in the catalog. A certificate that such a
+// version issued is listed after its first use, and can then be revoked.
 func TestUnrecordedClient(t *testing.T) {
 	w := newFixture(t)
 	old := w.asClient("9", "dave")

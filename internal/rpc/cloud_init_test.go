@@ -52,7 +52,7 @@ func TestCloudInit(t *testing.T) {
 	}
 	set(boot, 1) // An identical configuration keeps the revision.
 	set(&argonv1.CloudInit{User: "bob"}, 2)
-	// A caller cannot obtain stored content by naming its ID.
+	// A caller cannot obtain stored cloud-init data by passing its content ID.
 	set(&argonv1.CloudInit{User: "bob", ContentId: m.GetSpec().GetCloudInit().GetContentId()}, 2)
 	set(nil, 0)
 

@@ -77,8 +77,8 @@ func (a *API) authorizeObject(ctx context.Context, procedure string, request any
 	case s.Has(ref):
 		return nil
 	case st.ScopeServerID != "" && procedure == argonv1connect.ImageServiceFetchImageProcedure:
-		// This server has only a partial view of the catalog, without the caller's containers, so
-		// ask a voter.
+		// This server holds only part of the catalog, and that part does not include the calling
+		// server's containers. Ask a voter, which holds the whole catalog.
 		voter := argonv1connect.NewImageServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter")
 		_, err := voter.CheckImageAccess(ctx, connect.NewRequest(&argonv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo}))
 		return err

@@ -25,7 +25,8 @@ import (
 
 var (
 	serverB = ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}
-	// adminViaB is what server B claims when it forwards a call from its admin socket.
+	// adminViaB is the caller identity that server B reports when it forwards a call from its admin
+	// socket.
 	adminViaB = ops.Caller{Kind: ops.Admin, By: &serverB}
 )
 
@@ -142,8 +143,8 @@ func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
 	}
 }
 
-// partialViewServer adds server C and returns a fixture for its API. The server holds only its own
-// part of the catalog.
+// partialViewServer adds server C and returns a fixture for its API. Server C holds only the
+// catalog records that are relevant to it.
 func (w *fixture) partialViewServer() *fixture {
 	w.addServer("c")
 	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "C", Serial: "1"}))
@@ -246,8 +247,8 @@ func TestRemovedServerIsDisconnected(t *testing.T) {
 	}
 }
 
-// The caller identity in a forwarded call is only the confined server's claim, so it must not be
-// recorded in the catalog.
+// When a confined server forwards a call, the original caller's identity cannot be verified, so
+// that identity must not be recorded in the catalog.
 func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 	w := confinedFixture(t)
 	before := w.view.State().Revision

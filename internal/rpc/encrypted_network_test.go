@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// A network is encrypted by default if all servers have kernel WireGuard, and on request if all
-// servers support encryption.
+// A network is encrypted by default if all servers have kernel WireGuard. Otherwise encryption can
+// still be requested explicitly, provided that all servers support it.
 func TestEncryptedNetworks(t *testing.T) {
 	w := newFixture(t)
 	encrypt := func(id string, e *argonv1.Encryption) {

@@ -169,7 +169,8 @@ func TestInvalidFirewallRules(t *testing.T) {
 	}
 }
 
-// A rule is reported as inactive if no traffic can come from the addresses that it names.
+// A firewall rule is reported as inactive if no traffic from its source addresses can reach the
+// machines.
 func TestRulesWithUnreachableSources(t *testing.T) {
 	w := newFirewallFixture(t)
 	for name, spec := range map[string]*argonv1.NetworkSpec{

@@ -34,9 +34,9 @@ const callerHeader = "Argon-Caller"
 // apiPrefix is the common path prefix of all procedures.
 const apiPrefix = "/argon.v1."
 
-// handledLocally reports whether a server with a partial catalog handles a call itself instead of
-// forwarding it to a voter. It does so if the call is about this server, or if another server has
-// forwarded the call here.
+// handledLocally reports whether a server that holds only part of the catalog handles a call itself
+// instead of forwarding it to a voter. It does so if the call is about this server, or if another
+// server has forwarded the call here.
 func handledLocally(r *http.Request) bool {
 	switch r.URL.Path {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,
@@ -79,7 +79,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 				Suggest(ops.Remedy(ops.ActionShow, "cluster", "")))
 		}
 		if r.URL.Path == argonv1connect.ClusterServiceStatusProcedure || r.URL.Path == argonv1connect.ClusterServiceCheckUpgradeProcedure {
-			// If no voter responds, fall back to this server's own view.
+			// If no voter responds, answer the call from this server's cached part of the catalog.
 			asked, err := io.ReadAll(io.LimitReader(r.Body, maxAdmission))
 			if err != nil {
 				return // The caller has disconnected.
@@ -182,8 +182,8 @@ func originalCaller(c ops.Caller, header string) (ops.Caller, error) {
 // voterStatusTimeout limits how long clusterStatus waits for a voter.
 const voterStatusTimeout = 15 * time.Second
 
-// clusterStatus returns the status that the caller would get from the Status RPC. A server with a
-// partial catalog asks a voter first, and falls back to its own view.
+// clusterStatus returns the status that the caller would get from the Status RPC. A server that
+// holds only part of the catalog asks a voter first, and falls back to its own cached records.
 func (a *API) clusterStatus(ctx context.Context) (*argonv1.StatusResponse, error) {
 	if p, c := a.local.Parts(), ops.CallerFrom(ctx); p != nil && p.View.State().ScopeServerID != "" && c.By == nil {
 		who, err := json.Marshal(c)

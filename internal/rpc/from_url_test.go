@@ -37,7 +37,8 @@ func TestCreateMachineFromURL(t *testing.T) {
 		}
 		return imported, stream.Err()
 	}
-	// The default policy forbids the origin's loopback address.
+	// The default import policy forbids loopback addresses, which includes the address of the
+	// test's HTTP server.
 	for _, url := range []string{origin.URL + "/debian.img", "http://example.org/a.img", "file:///etc/passwd", "image://app", "/etc/passwd", ""} {
 		if _, err := create("web", url); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Errorf("%q: error %v, want invalid_argument", url, err)

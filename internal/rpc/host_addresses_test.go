@@ -7,8 +7,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// An address on any of a server's interfaces cannot be used by a network, a machine or a floating
-// IP.
+// An IP address that is assigned to any of a server's interfaces cannot also be used by a network,
+// a machine or a floating IP.
 func TestHostAddresses(t *testing.T) {
 	w := newFixture(t)
 	w.agents()

@@ -33,7 +33,8 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 	_, err = upload(&argonv1.ImportImageRequest_Header{Name: "local", Url: "https://127.0.0.1:1/a.img"})
 	wantError(t, err, connect.CodeInvalidArgument, "[ALLOW_IMPORT cluster 127.0.0.1:1]")
 
-	// A password that is in the record anyway is not returned.
+	// Even if the image's record contains a source URL with a password, the API does not return the
+	// password.
 	_, err = w.store.Images.Update(t.Context(), image.GetMeta().GetId(), func(i *argonv1.Image) error {
 		i.Source = source
 		return nil

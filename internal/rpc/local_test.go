@@ -57,8 +57,8 @@ func TestLocalVolumes(t *testing.T) {
 	w.must(err)
 	_, err = call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "b"})
 	w.must(err)
-	// The restart must be rejected, because it would stop the machine and no server could start it
-	// again.
+	// The restart must be rejected: the machine's local volume is on the drained server, so no
+	// server could start the machine again after it stops.
 	_, err = call(t, w.machines.RestartMachine, &argonv1.RestartMachineRequest{Name: "db"})
 	wantError(t, err, connect.CodeResourceExhausted, "scratch is local to server b, which is not accepting machines")
 	st, err = w.parts.CurrentState(t.Context())

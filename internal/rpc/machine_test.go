@@ -297,8 +297,8 @@ func echo(t *testing.T, stream *connect.BidiStreamForClient[argonv1.ConsoleReque
 	_ = stream.CloseResponse()
 }
 
-// onePeer implements Peers for a cluster with one other server, B. Its clients call the same
-// handlers, running with B's components.
+// onePeer implements Peers for a cluster with one other server, B. The clients that it returns call
+// the ordinary API handlers, which run with server B's components.
 type onePeer struct {
 	machines argonv1connect.MachineServiceClient
 	volumes  argonv1connect.VolumeServiceClient

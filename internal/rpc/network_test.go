@@ -162,8 +162,9 @@ func reasonOf(err error) argonv1.ErrorReason {
 	return argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED
 }
 
-// checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. Addresses in
-// the networks that it leaves are released, and it keeps its address in a network where it stays.
+// checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. It checks
+// that leaving a network releases the machine's address there, and that the machine keeps its
+// address in a network that it does not leave.
 func (w *fixture) checkNetworkChanges(was *argonv1.Machine, stays string) {
 	w.t.Helper()
 	set := func(networks ...string) (*argonv1.Machine, error) {

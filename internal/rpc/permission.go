@@ -45,7 +45,8 @@ func permissionOf(procedure string) *argonv1.Permission {
 	return perm
 }
 
-// audited reports whether users' calls of a procedure are recorded in the audit log.
+// audited reports whether calls to a procedure by an administrator or API client are recorded in
+// the audit log.
 func audited(procedure string) bool {
 	verb := permissionOf(procedure).GetVerb()
 	return verb != argonv1.Verb_VERB_READ && verb != argonv1.Verb_VERB_READ_LOGS
@@ -78,7 +79,8 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	return nil
 }
 
-// checkAudience returns an error if the permission's audience does not include this kind of caller.
+// checkAudience returns an error if this kind of caller is not among those to which the permission
+// grants access.
 func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 	switch audience := perm.GetAudience(); {
 	case audience == argonv1.Audience_AUDIENCE_ANYONE:
@@ -95,9 +97,9 @@ func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 	return nil
 }
 
-// authorizeServer checks the server that makes or forwards a call. The cached view may not yet show
-// that a server has joined or has been given the vote role, so a denial is confirmed against the
-// current catalog.
+// authorizeServer checks that the server that makes or forwards a call is allowed to do so. The
+// cached copy of the catalog may not yet show that a server has joined or has been given the vote
+// role, so a denial is confirmed against the current catalog.
 func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.Permission) error {
 	p, err := a.parts()
 	if err != nil {
@@ -114,8 +116,8 @@ func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.P
 }
 
 // authorizeIntroduction authorizes the Introduce RPC, with which servers exchange their addresses.
-// It admits servers even while the catalog is unreadable, because that is when they need the RPC.
-// It rejects a server that is known to have been removed.
+// It allows the call even while the catalog is unreadable, because that is when servers need the
+// RPC. It rejects a server that is known to have been removed.
 func (a *API) authorizeIntroduction(c ops.Caller) error {
 	if c.Kind != ops.Server || c.By != nil {
 		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call the Introduce RPC")

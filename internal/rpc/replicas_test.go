@@ -88,7 +88,7 @@ func TestSetAppReplicas(t *testing.T) {
 		t.Error("changing the replica count restarts the app")
 	}
 
-	// An unrelated update keeps a count that was set on the volume itself.
+	// An unrelated update to the app keeps a replica count that was set directly on its volume.
 	w.updateVolume("bus-default", func(v *argonv1.Volume) { v.DesiredReplicas = 3 })
 	spec.Template.MemoryBytes *= 2
 	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: spec})

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 )
 
-// TestChangesHaveRevisions checks that every Set and Remove request can carry the revision that the
-// caller read.
+// TestChangesHaveRevisions checks that every Set and Remove request has a field for the revision at
+// which the caller read the object, so that concurrent changes can be detected.
 func TestChangesHaveRevisions(t *testing.T) {
 	// These calls have no record of their own, or their record is immutable.
 	without := map[string]bool{"SetCluster": true, "RemoveSnapshot": true, "SetServer": true}
@@ -41,8 +41,8 @@ func TestChangesHaveRevisions(t *testing.T) {
 	}
 }
 
-// TestRevisions checks that a change is rejected if and only if another user changed the record
-// first.
+// TestRevisions checks that a change is rejected if and only if another API client has changed the
+// record since the caller read it.
 func TestRevisions(t *testing.T) {
 	w := newFixture(t)
 	made := func() int64 {
@@ -60,7 +60,7 @@ func TestRevisions(t *testing.T) {
 		return res.GetMachine().GetMachine().GetMeta().GetRevision(), err
 	}
 	first := made()
-	// The cluster's own updates do not cause conflicts.
+	// Updates that the cluster itself makes to the record do not cause revision conflicts.
 	_, err := w.parts.Store.Machines.Update(t.Context(), ops.SortedRecords(&w.parts.View.State().Machines)[0].GetMeta().GetId(), func(m *argonv1.Machine) error {
 		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
 		return nil

@@ -53,9 +53,9 @@ func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 	if path == vncPath {
 		path = argonv1connect.MachineServiceDisplayProcedure
 	}
-	// A server's unary calls are never aborted, so that a server can remove itself. FollowCatalog
-	// is not aborted either: it ends after sending the removal, which is how the server learns that
-	// it was removed.
+	// Unary calls made by a server are never aborted, so that a server can remove itself from the
+	// cluster. FollowCatalog is not aborted either. That stream ends after it has sent the server's
+	// removal, which is how the server learns that it was removed.
 	method := methodOf(path)
 	server := c.Server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
 		path != argonv1connect.CatalogServiceFollowCatalogProcedure
@@ -68,9 +68,10 @@ func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 	}
 }
 
-// untilRevoked waits until authorized changes from true to false, and reports whether that happened
-// before ctx ended. A call that was never authorized is not aborted here, because the interceptor
-// rejects it with a proper error.
+// untilRevoked waits until the result of the authorized callback changes from true to false, and
+// reports whether that happened before ctx ended. The last argument is the callback's initial
+// result. A call that was never authorized is not aborted here, because the interceptor rejects it
+// with a proper error.
 func untilRevoked(ctx context.Context, view *catalog.View, authorized func(*catalog.State) bool, was bool) bool {
 	for {
 		changed := view.ChangedAmong(catalog.KindClient, catalog.KindServer)

@@ -91,8 +91,8 @@ func TestSetMachineFields(t *testing.T) {
 	w.must(err)
 }
 
-// Disks and NICs of a running machine are hot-plugged and unplugged. A device remains the machine's
-// until the guest has released it.
+// Disks and NICs of a running machine are hot-plugged and unplugged. An unplugged device stays
+// assigned to the machine until the guest has released it.
 func TestSetDevicesOfARunningMachine(t *testing.T) {
 	w := newFixture(t)
 	w.agents()

@@ -15,8 +15,8 @@ func onlyOn(key, value string) *argonv1.Storage {
 	return &argonv1.Storage{ServerLabels: map[string]string{key: value}}
 }
 
-// Volumes derived from a parent contain its data. They must obey the parent's placement
-// constraints, and must not pin the parent's data to a location that is no longer allowed.
+// A clone contains data from its parent volume, so it must obey the parent's placement constraints.
+// It also must not keep the parent's data in a location that those constraints no longer allow.
 func TestParentStorageConstraints(t *testing.T) {
 	w := withVolume(t, "db")
 	for _, id := range []string{"A", "B"} {

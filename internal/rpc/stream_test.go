@@ -167,8 +167,9 @@ func TestImportStreams(t *testing.T) {
 	_, err = w.importVolume("db", diff)
 	wantError(t, err, connect.CodeFailedPrecondition, "not the volume's newest snapshot")
 
-	// An incremental stream is rejected if it is damaged or if the volume has been written since
-	// its base, and is rolled back if it cannot be applied completely.
+	// An incremental stream is rejected if it is damaged, or if the volume has been written since
+	// the stream's base snapshot. If the stream cannot be applied completely, the volume is rolled
+	// back.
 	id := v.GetVolume().GetMeta().GetId()
 	w.updateVolume("copy", func(v *argonv1.Volume) { v.Snapshots[0].Generation = 3 })
 	_, err = w.importVolume("copy", flip(diff, len(diff)-70))

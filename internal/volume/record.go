@@ -29,8 +29,9 @@ func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error
 	return wasClean, nil
 }
 
-// Deposed returns ErrDeposed if the epoch in the volume's record differs from the given epoch.
-// Callers pass either the primary's own epoch or the epoch on which they based a decision.
+// Deposed returns ErrDeposed if the epoch in the volume's record differs from the given epoch. A
+// primary passes its own epoch. Other callers pass the epoch that the record had when they made a
+// decision based on it.
 func Deposed(v *argonv1.Volume, epoch uint64) error {
 	if v.GetEpoch() == epoch {
 		return nil

@@ -62,8 +62,8 @@ func (r Registry) Create(spec ReplicaSpec) (CreateResult, error) {
 	return store.Create(spec)
 }
 
-// Remove implements Store. It tries every store, because a replica that could not be opened is not
-// listed by any of them and must be deleted too.
+// Remove implements Store. It tries every store rather than only the one that lists the replica,
+// because it must also delete a replica that could not be opened, which no store lists.
 func (r Registry) Remove(volumeID string, replicaID uint32) error {
 	for _, store := range r.stores {
 		if err := store.Remove(volumeID, replicaID); err != nil {

@@ -40,8 +40,8 @@ type Layered interface {
 	// DeleteSnapshot deletes a snapshot, whose space Compact later reclaims. It is not an error if
 	// the snapshot does not exist.
 	DeleteSnapshot(volumeID string, replicaID, snapshotID uint32) error
-	// Compact and Flatten each do a bounded amount of work. The caller repeats the call while more
-	// is true.
+	// Compact and Flatten each do a bounded amount of work. The caller repeats the call until the
+	// first result is false.
 	Compact(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
 	Flatten(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
 }
@@ -86,7 +86,8 @@ type Used struct {
 	Bytes uint64
 	// Snapshots is the part of Bytes that only snapshots need.
 	Snapshots uint64
-	// Flattened is how much of the volume's size has been copied from the base.
+	// Flattened is the progress of flattening: how many bytes of the volume have been copied from
+	// the base.
 	Flattened uint64
 }
 
@@ -101,8 +102,8 @@ type AttachRequest struct {
 	// has a different epoch, another server has attached first: Attach fails with ErrDeposed, and
 	// the caller must decide again whether to take over.
 	Epoch uint64
-	// GuestRuns means that a guest from this server's previous attachment is still running. It must
-	// see every acknowledged write, flushed or not.
+	// GuestRuns is true if a guest that used this server's previous attachment of the volume is
+	// still running. That guest must see every acknowledged write, flushed or not.
 	GuestRuns bool
 }
 

@@ -10,8 +10,8 @@ import (
 	"runtime"
 )
 
-// SectorSize is the unit of linearizability, in bytes. Requests are aligned
-// to it.
+// SectorSize is the size of a sector in bytes. Requests are aligned to sectors, and linearizability
+// is guaranteed for each sector separately.
 const SectorSize = 512
 
 // MaxRequest is the largest read or write, in bytes. Zero and Trim may cover
@@ -85,8 +85,9 @@ type Request struct {
 	// FUA (force unit access) makes this request durable before Done is called. It applies to
 	// OpWrite, OpZero and OpTrim.
 	FUA bool
-	// Inline lets Submit do disk I/O on the caller's goroutine, which avoids waking another one.
-	// Submit then blocks for as long as the disk hangs, even after Done has been called.
+	// Inline lets Submit do disk I/O on the caller's goroutine, which avoids waking another one. If
+	// the disk hangs, Submit then blocks until it recovers, even if Done has been called in the
+	// meantime.
 	Inline bool
 	// Done is called exactly once, from any goroutine; it must not block and
 	// must not call back into the device's Submit on the same stack.

@@ -24,8 +24,8 @@ import (
 const (
 	// probeInterval is the time between ARP requests for an address.
 	probeInterval = 10 * time.Millisecond
-	// maxMissedProbes is the number of unanswered requests after which a host's next reply starts a
-	// new Turn.
+	// maxMissedProbes is how many ARP requests a host must leave unanswered before its next reply
+	// counts as the start of a new period of answering for the address (a Turn).
 	maxMissedProbes = 5
 )
 
@@ -43,8 +43,8 @@ type Watch struct {
 	conflicts map[netip.Addr]string
 }
 
-// Begin starts watching the given addresses on a network device. The in argument must run the
-// function that it is given on the host that has the device.
+// Begin starts watching the given addresses on a network device. The second argument is a wrapper
+// that must run a function on the host that has the device.
 func Begin(t testing.TB, in func(func() error) error, device string, ips ...netip.Addr) *Watch {
 	t.Helper()
 	w := &Watch{t: t, ips: ips, turns: map[netip.Addr]turns{}, conflicts: map[netip.Addr]string{}}
@@ -158,7 +158,7 @@ type Turn struct {
 	first, last int
 }
 
-// Turns returns the turns for an address, in order of their start.
+// Turns returns the periods during which each host answered for an address, ordered by start time.
 func (w *Watch) Turns(ip netip.Addr) []Turn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -167,9 +167,10 @@ func (w *Watch) Turns(ip netip.Addr) []Turn {
 
 type turns []Turn
 
-// addClaim records that host claimed the address, and returns the other hosts whose turns overlap
-// that host's turn. Claims are ordered by the sequence number at rather than by time: 2n is a reply
-// to request n, and 2n+1 is an unsolicited claim between requests n and n+1.
+// addClaim records that a host claimed the address. It returns the other hosts that were claiming
+// the address during an overlapping period. Claims are ordered by a sequence number (the "at"
+// argument) rather than by time: 2n is a reply to ARP request n, and 2n+1 is an unsolicited claim
+// between requests n and n+1.
 func (t turns) addClaim(host string, at int, now time.Time) (_ turns, others []string) {
 	i := slices.IndexFunc(t, func(o Turn) bool { return o.Host == host && at-o.last <= 2*maxMissedProbes })
 	if i < 0 {

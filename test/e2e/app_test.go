@@ -161,8 +161,8 @@ func TestExamples(t *testing.T) {
 	})
 }
 
-// adder returns a function that makes the app at a port increment the counter on its volume. The
-// counter must never go backwards.
+// adder returns a function that asks the app published on the given port to increment the counter
+// stored on the app's volume. The counter must never decrease.
 func adder(c *harness.Cluster, port string) func() {
 	t, number := c.T, 0
 	return func() {

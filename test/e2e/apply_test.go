@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestApply applies the shop example, whose secret must not appear in plain text on any disk.
-// Applying the file again changes nothing, and a new secret value replaces the instances that use
-// it.
+// TestApply applies the shop example and checks that its secret does not appear in plain text on
+// any disk. Applying the file again must change nothing. Changing the secret's value must cause the
+// instances that use it to be replaced.
 func TestApply(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true})

@@ -29,8 +29,8 @@ func TestBadDisks(t *testing.T) {
 	)
 }
 
-// diskHangs hangs a server's disk until the machine has made progress and a volume with a replica
-// on that disk has been removed.
+// diskHangs makes a server's disk hang. The hang lasts until the machine has made progress and a
+// volume with a replica on that disk has been removed.
 func diskHangs(t *testing.T, c *harness.Cluster, home, bad *devcluster.Server, what devcluster.Hang) {
 	w := c.Watch(port, home)
 	goesOn := prepareProgressCheck(t, c, home, w)

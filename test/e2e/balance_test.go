@@ -133,8 +133,8 @@ func startFioVerifier(t *testing.T, c *harness.Cluster, s *devcluster.Server, vo
 	}
 }
 
-// awaitUsageReport waits until a server reports the resource usage of the hashing guest, if servers
-// can measure usage on this host.
+// awaitUsageReport waits until a server reports the resource usage of the guest that hashes its
+// disk. It does not wait if servers cannot measure usage on this host.
 func awaitUsageReport(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	c.Eventually("a guest's memory and writes are measured", func() bool {
@@ -162,8 +162,8 @@ func balanceOf(c *harness.Cluster) *argonv1.ShowBalanceResponse {
 	return res
 }
 
-// checkMovedOnce fails the test if rebalancing moved anything twice. As an exception, a disk may
-// follow its machine.
+// checkMovedOnce fails the test if rebalancing moved any machine or replica twice. As an exception,
+// a replica of a machine's disk may move again to follow that machine.
 func checkMovedOnce(t *testing.T, c *harness.Cluster) {
 	t.Helper()
 	times, went := map[string]int{}, map[string]string{}

@@ -116,7 +116,7 @@ func TestCheckpointFaults(t *testing.T) {
 		do   func(o *checkpointFixture, via, to *devcluster.Server) error
 		at   string
 		step func(machineRecords) bool
-		// some is the subset of faults that runs by default.
+		// some lists the faults that are injected by default, when -all-faults is not set.
 		some []fault
 	}{
 		{"checkpoint", isRunning, checkpointing, "during disk snapshot", diskSnapshotRequested, []fault{daemonDies}},
@@ -192,7 +192,7 @@ func (o *checkpointFixture) readRecords(s *devcluster.Server) (r machineRecords,
 	return machineRecords{machine: m.GetMachine(), checkpoints: res.GetCheckpoints(), disk: v.GetVolume()}, err == nil
 }
 
-// enterState puts the machine into the initial state for a fault.
+// enterState puts the machine into the state that it must be in before a fault is injected.
 func (o *checkpointFixture) enterState(state argonv1.MachineState) {
 	o.T.Helper()
 	s := o.S(1)
@@ -205,8 +205,8 @@ func (o *checkpointFixture) enterState(state argonv1.MachineState) {
 	}
 }
 
-// injectAt starts the operation do and, once it reaches step, injects f into the machine's server
-// or the leader.
+// injectAt starts an operation by calling the "do" callback. Once the step predicate returns true,
+// it injects the fault f into the machine's server or the leader.
 func (o *checkpointFixture) injectAt(f fault, step func(machineRecords) bool, do func(o *checkpointFixture, via, to *devcluster.Server) error) {
 	o.T.Helper()
 	leader := leaderOf(o.Cluster, o.S(1))
@@ -325,7 +325,8 @@ func (o *checkpointFixture) verify(wentBack bool) {
 	s := o.S(1)
 	now := guestReport(o.Cluster, s)
 	if wentBack {
-		// The guest has either resumed, or booted from the checkpoint's disk.
+		// The guest has either resumed from the checkpoint's memory or booted from the checkpoint's
+		// disk.
 		if now.Count < o.kept.Count || now.Boot != o.kept.Boot && now.Found < o.kept.Count {
 			o.T.Errorf("guest reported %+v at the checkpoint and %+v after the restore", o.kept, now)
 		}
@@ -347,8 +348,9 @@ func (o *checkpointFixture) verify(wentBack bool) {
 	}
 }
 
-// checkSpaceReclaimed checks that the requested checkpoint is either complete or rejected as
-// unusable, and that removing it leaves no volume, snapshot or file behind.
+// checkSpaceReclaimed checks that the checkpoint that was requested during the fault is either
+// complete or rejected as unusable. It also checks that removing the checkpoint leaves no volume,
+// snapshot or file behind.
 func (o *checkpointFixture) checkSpaceReclaimed() {
 	o.T.Helper()
 	s := o.S(1)

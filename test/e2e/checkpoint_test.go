@@ -29,7 +29,7 @@ func guestReport(c *harness.Cluster, s *devcluster.Server) counter.Report {
 	return r
 }
 
-// writeDiskMarker writes word to an unused sector of the guest's disk.
+// writeDiskMarker writes the given word to an unused sector of the guest's disk.
 func writeDiskMarker(con *harness.Console, word string) {
 	con.Send("echo " + word + " | dd of=/dev/vda2 bs=512 seek=40 conv=sync,fsync,notrunc 2>/dev/null && echo wrote $((6 * 7)) " + word + "\n")
 	con.Expect("wrote 42 " + word)
@@ -161,8 +161,9 @@ func suspendedAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Serv
 	}
 }
 
-// lostAndResumed kills the server of a machine with the resume failover policy. The machine must
-// resume from its last checkpoint, with the same boot ID and the count and disk of that time.
+// lostAndResumed kills the server of a machine whose failover policy is "resume". The machine must
+// resume from its last checkpoint, with the same boot ID, and with the counter value and disk
+// contents that it had at the checkpoint.
 func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	guestReport(c, other) // wait for boot
@@ -236,8 +237,9 @@ func memoryVolumeName(c *harness.Cluster, s *devcluster.Server, checkpoint strin
 	return "memory-" + strings.ToLower(getCheckpoint(c, s, checkpoint).GetCheckpoint().GetMeta().GetId())
 }
 
-// TestDamagedCheckpoint corrupts one byte of a checkpoint's memory on disk. The error must name the
-// frame, no guest may start, and the machine's disk must be unchanged.
+// TestDamagedCheckpoint corrupts one byte of a checkpoint's saved memory on disk. The resulting
+// error must identify the damaged frame of the saved data. No guest may start, and the machine's
+// disk must be unchanged.
 func TestDamagedCheckpoint(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1})
 	home := startCounter(t, c, "1")

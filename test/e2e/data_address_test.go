@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestDataAddress checks that replication traffic uses the data link, and falls back to the main
-// link when the data link is cut.
+// TestDataAddress checks that replication traffic uses the servers' dedicated data network, and
+// falls back to their main network when the data link is cut.
 func TestDataAddress(t *testing.T) {
 	t.Parallel()
 	harness.NeedRoot(t)

@@ -17,8 +17,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// These are the cloud-init inputs in addition to the user and the SSH key. The interface name in
-// networkConfig takes effect only if cloud-init has read that configuration.
+// These are the inputs that the test gives to cloud-init, besides the user name and the SSH key.
+// networkConfig names the network interface, and that name takes effect only if cloud-init has read
+// the configuration.
 const (
 	userData = `#cloud-config
 write_files:
@@ -37,11 +38,12 @@ ethernets:
 `
 )
 
-// TestDebian runs a real Debian guest, built from its packages and unmodified except for omitted
-// files. The guest is configured by cloud-init, and its file systems are frozen for a snapshot.
-// Another machine uses its PostgreSQL server (with fsync on) by name, and no transaction may fail
-// during a live migration under that load. Finally its server is killed, and every confirmed COMMIT
-// must survive.
+// TestDebian runs a real Debian guest, which is built from Debian's packages and is unmodified
+// except that some files are omitted. The guest is configured by cloud-init, and its file systems
+// are frozen for a snapshot. Another machine connects by name to the guest's PostgreSQL server
+// (with fsync on), and all transactions must succeed during a live migration under that load.
+// Finally the cluster server that runs the guest is killed, and every acknowledged COMMIT must
+// survive.
 func TestDebian(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
@@ -61,8 +63,9 @@ type debian struct {
 	home *devcluster.Server // the server that runs the machine
 	user *sshLogin
 	db   *database
-	// app is the machine that uses the database, and name is the host that it connects to. If
-	// networks are unavailable, app is the database machine itself.
+	// app is the SSH login for the machine that acts as the database client, and the name field is
+	// the database's host name. If networks are unavailable, the client runs on the database
+	// machine itself.
 	app  *sshLogin
 	name string
 	// machines is the number of machines.
@@ -147,8 +150,8 @@ func (d *debian) checkSnapshotFreeze(t *testing.T) {
 func (d *debian) keepsTime(t *testing.T) {
 	other := d.connectRemotely()
 	behind := func() time.Duration {
-		// The guest reads its clock after this timestamp is taken, so a slow response cannot make
-		// the clock appear further behind.
+		// Take the timestamp before the guest reads its clock, so that a slow response cannot make
+		// the guest's clock appear further behind than it is.
 		requested := time.Now()
 		seconds, err := strconv.ParseFloat(d.user.mustRun(t, "date +%s.%N"), 64)
 		must(t, err)
@@ -189,9 +192,9 @@ func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snaps
 	return binary.LittleEndian.Uint32(block[incompatible:])&recoverFlag != 0
 }
 
-// migratesUnderLoad live-migrates the database under load from four clients in another machine on
-// the same network. The clients do not use a published port, because such connections are tied to
-// the server that accepted them.
+// migratesUnderLoad live-migrates the database machine while four clients use it from another
+// machine on the same network. The clients do not use a published port, because such connections
+// are tied to the server that accepted them.
 func (d *debian) migratesUnderLoad(t *testing.T) {
 	pgbench := "pgbench -h " + d.name + " -U argon "
 	d.app.eventually(t, pgbench+"-i -I dtGp argon >/dev/null 2>&1 && echo filled", "filled") // PostgreSQL generates the data server-side
@@ -218,8 +221,8 @@ func (d *debian) migratesUnderLoad(t *testing.T) {
 	t.Logf("%d transactions; the guest was paused for %v", d.consistent(t), move.Downtime)
 }
 
-// progress waits until pgbench has reported at least atLeast seconds with transactions, and returns
-// the number of such seconds.
+// progress waits until pgbench has reported transactions in at least the given number of one-second
+// intervals, and returns the number of such intervals.
 func (d *debian) progress(t *testing.T, atLeast int) int {
 	t.Helper()
 	n := 0

@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Most tests use this machine, a guest that increments a counter and serves it on a published port.
+// Most tests use this machine. Its guest increments a counter and serves the value on a published
+// port.
 const (
 	machine = "counter"
 	port    = 8080
@@ -44,7 +45,8 @@ func awaitCount(c *harness.Cluster, w *harness.Watcher, n uint64) {
 	}
 }
 
-// countGuests returns the number of guests running on all servers except those in not.
+// countGuests returns the number of guests running on all servers, excluding the servers passed as
+// arguments.
 func countGuests(c *harness.Cluster, not ...*devcluster.Server) int {
 	c.T.Helper()
 	n := 0

@@ -64,8 +64,8 @@ func TestLimitsAndDrain(t *testing.T) {
 	}
 }
 
-// evacuates evacuates a server that holds a replica of a machine that runs elsewhere. The guest
-// must keep running with the replacement replica.
+// evacuates tests the evacuation of a server that holds a replica of a machine's disk but does not
+// run the machine. The guest must keep running with the replacement replica.
 func evacuates(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) {
 	t.Helper()
 	boot, guest := lastBoot(t, w), guestPIDs(t, home)

@@ -64,8 +64,9 @@ func TestOtherServersFail(t *testing.T) {
 }
 
 // serversDieInTurn kills a server with all its processes while its machine writes. The machine must
-// restart elsewhere with every acknowledged count, and the server must rejoin when it returns. This
-// is repeated on the machine's new server, so that each failover depends on the previous resync.
+// restart elsewhere with the last acknowledged counter value on its disk, and the server must
+// rejoin when it returns. This is repeated on the machine's new server, so that each failover
+// depends on the previous resync.
 func serversDieInTurn(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
 	for range 3 {

@@ -87,7 +87,7 @@ func (w *ledgerWriters) awaitRequests(c *harness.Cluster, n uint64) {
 }
 
 // checkReplicasIdentical reads the volume from the local replica on each server that has one. The
-// data must match the ledger and be identical on all replicas.
+// data must be identical on all replicas, and must match the writes recorded in l.
 func checkReplicasIdentical(c *harness.Cluster, s *devcluster.Server, volume string, l *soak.Ledger) {
 	c.T.Helper()
 	c.Healthy(s, volume)
@@ -138,7 +138,8 @@ func fillRandom(t *testing.T, client *nbdclient.Client, off, n int64) {
 	must(t, client.Flush())
 }
 
-// withReplica returns a server that has a replica of the volume and is not listed in not.
+// withReplica returns a server that has a replica of the volume, excluding the servers passed as
+// the final arguments.
 func withReplica(c *harness.Cluster, s *devcluster.Server, volume string, not ...*devcluster.Server) *devcluster.Server {
 	c.T.Helper()
 	v, err := c.Volume(s, volume)
@@ -277,7 +278,8 @@ func TestClusterWidePowerLoss(t *testing.T) {
 	}
 }
 
-// writeUntilCut is like startLedgerWriters, but expects the connection to break.
+// writeUntilCut starts writers as startLedgerWriters does, but expects a power cut to break their
+// connection.
 func writeUntilCut(t *testing.T, l *soak.Ledger, client *nbdclient.Client) *ledgerWriters {
 	w := &ledgerWriters{t: t, done: make(chan struct{})}
 	for range 4 {
@@ -333,7 +335,8 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 	checkReplicasIdentical(c, home, "data", l)
 }
 
-// checkCloneMatches checks a clone against p on each server that has a replica of it.
+// checkCloneMatches checks that a clone has the contents that the snapshot model p allows, on each
+// server that has a replica of the clone.
 func checkCloneMatches(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.SnapshotModel) {
 	c.T.Helper()
 	c.Healthy(s, clone)
@@ -370,8 +373,8 @@ func TestDamagedLayer(t *testing.T) {
 		found  string // the expected event
 	}{
 		"data": {"layer-00000000.data", 24 << 20, 64 << 10, "replica-repaired"},
-		// Reads fall through to the lowest layer whenever no higher layer has the block, so no data
-		// depends on the lowest layer's table.
+		// No data depends on the lowest layer's allocation table, because a read always falls
+		// through to the lowest layer if no higher layer has the block.
 		"table of the lowest layer":  {"layer-00000000.table", 0, 8192, ""},
 		"table of the highest layer": {"layer-00000001.table", 0, 8192, "resync-started"},
 	} {
@@ -407,10 +410,10 @@ func TestDamagedLayer(t *testing.T) {
 	}
 }
 
-// TestDamagedSnapshot corrupts data that only a snapshot holds on one of two replicas, and then
-// kills the server of the good replica. The corrupt data must be neither exported nor copied to a
-// new replica. When the good replica returns, the data is copied from there and a scrub repairs the
-// corruption. This is longhorn/longhorn#1298 for snapshots.
+// TestDamagedSnapshot corrupts one of two replicas, in data that belongs only to a snapshot, and
+// then kills the server of the good replica. The corrupt data must be neither exported nor copied
+// to a new replica. When the good replica returns, the data is copied from there and a scrub
+// repairs the corruption. This is the snapshot equivalent of longhorn/longhorn#1298.
 func TestDamagedSnapshot(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(5 * time.Second)}})

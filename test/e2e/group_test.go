@@ -46,7 +46,8 @@ n=0; while :; do n=$((n+1)); put $n /dev/vda2 40; put $n /dev/vdb 0; [ $((n % 5)
 	c.Running(s, "twin")
 	c.Argon(s, "machine", "rm", "twin", "--force", "--keep-volumes")
 	c.Argon(s, "machine", "rm", machine, "--force", "--keep-volumes", "--yes")
-	// The clone kept running after the checkpoint, so its numbers are higher but still in order.
+	// The clone kept running after the checkpoint, so the numbers on its two disks are higher. They
+	// must still be consistent with each other.
 	checkDiskPair(t, c, "twin", "twin-1", last)
 }
 

@@ -6,8 +6,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestDisksOnDebian runs the tests of the package that exposes volumes to apps as block devices on
-// a Debian kernel, with and without the nbd module.
+// TestDisksOnDebian tests the package that exposes volumes to apps as block devices. It runs that
+// package's tests on a Debian kernel, with and without the nbd module.
 func TestDisksOnDebian(t *testing.T) {
 	t.Parallel()
 	tests := harness.StaticTest(t, "disk.test", "./internal/app/container/disk")

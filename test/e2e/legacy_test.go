@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestLegacyGuest installs a guest whose kernel has no paravirtualization support from a CD onto an
-// empty disk. The guest must then support migration, checkpoints, snapshots and failover like any
-// other.
+// TestLegacyGuest installs a guest from a CD onto an empty disk. The guest's kernel has no
+// paravirtualization support. Migration, checkpoints, snapshots and failover must still work as for
+// any other guest.
 func TestLegacyGuest(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
@@ -63,8 +63,9 @@ func TestLegacyGuest(t *testing.T) {
 }
 
 // TestDebianInstaller boots the Debian installer from a CD and checks that it detects the NIC of
-// the legacy profile, gets an address and contacts its mirror. The test ends there, because the
-// mirror is empty and the installer would download its disk drivers from it.
+// the legacy hardware profile, gets an address and contacts its package mirror. The test ends
+// there, because the installer would next download its disk drivers, and the test's package mirror
+// is empty.
 func TestDebianInstaller(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})

@@ -81,8 +81,8 @@ func (l *sshLogin) mustRun(t *testing.T, command string) string {
 	return out
 }
 
-// eventually retries the command until it prints want. The timeout is longer than usual, because a
-// first boot with emulated CPUs is slow.
+// eventually retries the command until it prints the expected output (want). The timeout is longer
+// than usual, because a first boot with emulated CPUs is slow.
 func (l *sshLogin) eventually(t *testing.T, command, want string) {
 	t.Helper()
 	var out string

@@ -21,8 +21,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestMachineRun runs an app in its own machine, configured by its image and by flags. The machine
-// live-migrates, keeps its data across a server failure, and shuts down on the power button.
+// TestMachineRun runs an app image in its own machine, configured by the image and by flags. The
+// machine must live-migrate, keep its data across a server failure, and shut down when its virtual
+// power button is pressed.
 func TestMachineRun(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})

@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestMachineLifecycle drives a machine's normal lifecycle through a server that does not run it.
+// TestMachineLifecycle takes a machine through its normal lifecycle, sending the commands to a
+// server that does not run the machine.
 func TestMachineLifecycle(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
@@ -77,8 +78,8 @@ func TestMachineLifecycle(t *testing.T) {
 	})
 }
 
-// TestLostReplicaIsRebuilt checks that a replica is rebuilt on another server if its own does not
-// return.
+// TestLostReplicaIsRebuilt checks that a replica is rebuilt on another server if the server that
+// held it stays down.
 func TestLostReplicaIsRebuilt(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(2 * time.Second)}})
@@ -152,8 +153,8 @@ func TestRemoteAdministrator(t *testing.T) {
 	}
 }
 
-// checkServerList checks that a certificate comes with a server list, that the client tries the
-// next server if one does not respond, and that it then updates the list.
+// checkServerList checks that a client certificate is issued together with a list of servers. If
+// one of them does not respond, the client must try the next, and must then update the list.
 func checkServerList(t *testing.T, certs string, s *devcluster.Server) {
 	t.Helper()
 	list := filepath.Join(certs, "servers")

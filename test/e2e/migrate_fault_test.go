@@ -29,8 +29,8 @@ type testMigration struct {
 	id    string
 }
 
-// migrationSteps lists the steps of a migration, each with a predicate that recognizes the step in
-// the records. A step also counts as reached once it has passed.
+// migrationSteps lists the steps of a migration. Each has a predicate that reports, from the
+// machine and volume records, whether the migration has reached or passed that step.
 var migrationSteps = []struct {
 	name string
 	at   func(m *argonv1.Machine, v *argonv1.Volume) bool
@@ -88,9 +88,10 @@ var migrationFaults = []struct {
 // leader returns the current leader as reported by the third server.
 func (j *testMigration) leader() *devcluster.Server { return leaderOf(j.c, j.third) }
 
-// TestMigrationFaults makes a participant fail at a step of a migration. Whatever the outcome of
-// the migration, exactly one guest runs in the end and every acknowledged count is on its disk. A
-// failure on the target side must not restart the guest.
+// TestMigrationFaults injects a fault into one of the participants of a migration, at a chosen
+// step. Whatever the outcome of the migration, exactly one guest must run in the end, with the last
+// acknowledged counter value on its disk. A failure on the target server must not restart the
+// guest.
 func TestMigrationFaults(t *testing.T) {
 	root := os.Geteuid() == 0
 	// Use a lease long enough for a killed daemon to restart on a slow host.
@@ -170,8 +171,8 @@ func (j *testMigration) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 	j.c.T.Fatal("timed out waiting for the migration step")
 }
 
-// awaitEnd waits until the migration has ended and exactly one guest is counting, and returns the
-// migration report.
+// awaitEnd waits until the migration has ended and exactly one guest is incrementing the counter,
+// and returns the migration report.
 func (j *testMigration) awaitEnd(w *harness.Watcher) (r *argonv1.MigrationReport) {
 	j.c.T.Helper()
 	var alive *devcluster.Server

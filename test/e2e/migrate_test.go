@@ -16,9 +16,9 @@ import (
 
 var moves = flag.Int("moves", 3, "number of migrations in TestMigrate")
 
-// TestMigrate live-migrates a machine that counts and hashes its disk from server to server, and
-// restarts daemons in between. The guest must never restart, its count must never decrease, and
-// every block must read back as written.
+// TestMigrate live-migrates a machine from server to server and restarts daemons in between.
+// Meanwhile the guest increments a counter, and writes and verifies blocks on its disk. The guest
+// must never restart, its counter must never decrease, and every block must read back as written.
 func TestMigrate(t *testing.T) {
 	t.Parallel()
 	// Use a long lease so that a daemon restarts in time even on a slow host.
@@ -52,7 +52,8 @@ func TestMigrate(t *testing.T) {
 			t.Fatalf("migration %d restarted the guest: boot %s, then %s", n+1, boot, now)
 		}
 		awaitSingleGuest(c)
-		// The next migration then overlaps with the resync of this server's replica.
+		// Restart a daemon, so that the next migration overlaps with the resync of the replica on
+		// that daemon's server.
 		replaceDaemon(c, c.S(n%3+1), func(s *devcluster.Server) error { return s.Reload() })
 	}
 	c.Healthy(home, machine)

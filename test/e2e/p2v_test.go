@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestP2VImport imports a host's disk as a machine. The host is the local one, and the disk is
-// the tiny guest's image.
+// TestP2VImport imports a host's disk as a machine. The local host acts as the source host, and the
+// image of the minimal test guest acts as its disk.
 func TestP2VImport(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 2})
@@ -37,10 +37,11 @@ func TestP2VImport(t *testing.T) {
 	awaitCount(c, c.Watch(port, c.Servers()...), 3)
 }
 
-// TestP2VLegacyHost runs a P2V import of a Debian guest without virtio drivers, which simulates an old
-// host in a separate cluster. The disk is copied twice while PostgreSQL commits, and once more
-// after PostgreSQL has stopped. The resulting machine must keep the MAC address and every confirmed
-// transaction, also after a live migration and a server failure.
+// TestP2VLegacyHost runs a P2V import of an old physical host. The host is simulated by a Debian
+// guest without virtio drivers that runs in a separate cluster. The disk is copied twice while
+// PostgreSQL commits, and once more after PostgreSQL has stopped. The resulting machine must keep
+// the MAC address and every acknowledged transaction, even after a live migration and a server
+// failure.
 func TestP2VLegacyHost(t *testing.T) {
 	t.Parallel()
 	const mac = "00:25:90:12:34:56"

@@ -19,9 +19,10 @@ func TestNetworkPartition(t *testing.T) {
 	)
 }
 
-// serverCutOff partitions a server while its machine writes. The quorum restarts the machine
-// elsewhere, and the partitioned server must stop its guest first. After the partition heals,
-// exactly one guest runs and no count is lost.
+// serverCutOff partitions a server while its machine writes. The remaining servers, which have
+// quorum, restart the machine elsewhere, and the partitioned server must stop its guest before
+// that. After the partition heals, exactly one guest must run, and no acknowledged counter value
+// may be lost.
 func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
@@ -39,15 +40,15 @@ func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	checkBootOrder(t, w)
 }
 
-// awaitExclusiveFailover waits until a guest runs on a server other than home, and checks that the
-// guest on home has exited by then. All test servers share one kernel, so the test can tell whether
-// two guest processes existed at the same time.
+// awaitExclusiveFailover waits until a guest runs on a server other than the machine's original
+// server (home), and checks that the original guest has exited by then. All test servers share one
+// kernel, so the test can tell whether two guest processes existed at the same time.
 func awaitExclusiveFailover(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
-		// Check the other servers first. If a guest is still found on home afterwards, the two
-		// guests ran at the same time.
+		// Check the other servers first. If a guest is still found on the original server (home)
+		// afterwards, the two guests ran at the same time.
 		elsewhere := countGuests(c, home)
 		here := len(guestPIDs(t, home))
 		switch {
@@ -62,8 +63,8 @@ func awaitExclusiveFailover(t *testing.T, c *harness.Cluster, home *devcluster.S
 }
 
 // checkBootOrder checks that the guest's boots did not overlap: once a later boot has reported a
-// count, no earlier boot may report one. It also compares the timestamps from the guest's own
-// clock.
+// counter value, an earlier boot must never report one. It also compares the timestamps from the
+// guest's own clock.
 func checkBootOrder(t *testing.T, w *harness.Watcher) {
 	t.Helper()
 	last := make(map[string]time.Time)
@@ -119,7 +120,8 @@ func replicaLinkCut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	}
 }
 
-// replicaElsewhere returns a server other than home that holds a replica of the machine's disk.
+// replicaElsewhere returns a server that holds a replica of the machine's disk, other than the
+// server that runs the machine (home).
 func replicaElsewhere(t *testing.T, c *harness.Cluster, home *devcluster.Server) *devcluster.Server {
 	t.Helper()
 	v, err := c.Volume(home, machine)

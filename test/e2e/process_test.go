@@ -52,14 +52,15 @@ func supervisorIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Serve
 	must(t, home.Start(t.Context()))
 }
 
-// daemonHangs pauses the daemon for longer than the lease. The supervisor fences the guest before
-// it starts on another server.
+// daemonHangs pauses the daemon for longer than the lease. The supervisor must fence the guest
+// before the machine starts on another server.
 func daemonHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	hangs(t, c, home, devcluster.Daemon)
 }
 
-// supervisorHangs pauses the supervisor, which cuts the server off. The daemon fences the guest
-// instead, before it starts on another server.
+// supervisorHangs pauses the supervisor, which cuts the server off from the cluster. Because the
+// supervisor cannot fence the guest, the daemon must do so before the machine starts on another
+// server.
 func supervisorHangs(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	hangs(t, c, home, devcluster.Supervisor)
 }

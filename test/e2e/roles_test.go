@@ -12,8 +12,8 @@ import (
 )
 
 // A server without the vote role works like any other: machines and apps run there, migrate, fail
-// over and resume from checkpoints. The cluster cannot be changed from it, and no voter denies a
-// request that its work requires.
+// over and resume from checkpoints. It cannot be used to administer the cluster, but the voters
+// must accept every request that it needs to run its workloads.
 func TestNonVotingServer(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 4, Netns: true})

@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// All servers are killed during a rotation of the secret encryption key, slightly later each time.
-// Repeating the command completes the rotation: apps can read their secret, and no server keeps an
-// old key.
+// The test repeatedly kills all servers during a rotation of the secret encryption key, at a
+// slightly later point each time. Repeating the rotation command must complete the rotation: apps
+// can read their secret, and no server keeps an old key.
 func TestRotateKey(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})

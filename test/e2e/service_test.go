@@ -63,8 +63,8 @@ func (s *service) stop(cmd *exec.Cmd) {
 	must(s.t, cmd.Wait())
 }
 
-// expectNotification waits for a notification that contains all of parts. If the first argument is
-// not empty, that text must not appear in any notification up to that point.
+// expectNotification waits for a notification that contains all of the strings in parts. If the
+// first argument is not empty, that text must not appear in any notification up to that point.
 func (s *service) expectNotification(not string, parts ...string) {
 	s.t.Helper()
 	must(s.t, s.socket.SetReadDeadline(time.Now().Add(harness.Timeout)))
@@ -91,9 +91,9 @@ func (s *service) expectNotification(not string, parts ...string) {
 
 const isReady = "READY=1"
 
-// At startup, a server reports to the service manager what it is waiting for, and continues
-// automatically when the condition clears. The conditions are another daemon, a read-only disk, a
-// full disk and a wrong clock.
+// At startup, a server reports to the service manager why it cannot start yet, and continues
+// automatically when the problem is resolved. The problems tested are a daemon that is already
+// running, a read-only disk, a full disk and a wrong clock.
 func TestServiceWaits(t *testing.T) {
 	t.Parallel()
 	s := newService(t, "127.22.9.1")

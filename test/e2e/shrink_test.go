@@ -10,9 +10,9 @@ import (
 	"github.com/argon-cluster/argon/test/soak"
 )
 
-// A disk with a volume's only replica moves from a dead server to another one. The volume gains a
-// replica, the only voter is stopped gracefully, and the cluster shrinks to one server. The data
-// survives every step.
+// A disk that holds a volume's only replica is moved from a dead server to another server. The
+// volume gains a replica, the only voter is stopped gracefully, and the cluster shrinks to one
+// server. The data must survive every step.
 func TestDiskMovesAndClusterShrinks(t *testing.T) {
 	t.Parallel()
 	device := harness.NewDevice(t, 1<<30)

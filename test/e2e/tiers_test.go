@@ -35,7 +35,8 @@ var longTier = []string{
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
 	// Servers nested in an emulated machine.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestCgroupV2Only",
-	// Variants of guest hardware, addressing and disk formats. They boot many emulated guests, which CI has no time for.
+	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
+	// emulated guests, which takes too long for CI.
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
 }
 

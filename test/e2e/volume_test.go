@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A volume with more replicas than live servers is created and reported as degraded. It heals when
-// a server becomes available.
+// A volume that requests more replicas than there are running servers is still created, and is
+// reported as degraded. It becomes healthy when another server becomes available.
 func TestDegradedVolumeHeals(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)
@@ -167,8 +167,8 @@ func TestFullDisk(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "data")
 	must(t, os.WriteFile(file, data, 0o600))
 
-	// Leave less free space above the reserve than the copy needs. Replicas then stop accepting
-	// writes, while the catalog still has space.
+	// Fill the disk until copying the data would cut into the space that replicas must leave free.
+	// Replicas then stop accepting writes, while the catalog still has space.
 	filler := filepath.Join(dir, "filler")
 	fill(t, dir, filler, 96<<20)
 	copied := make(chan struct{})
@@ -197,7 +197,8 @@ func TestFullDisk(t *testing.T) {
 	c.Healthy(home, "data")
 }
 
-// fill creates the file filler so that only leave bytes remain free.
+// fill creates a file at the path filler that fills the file system, except for the given number of
+// bytes.
 func fill(t *testing.T, dir, filler string, leave uint64) {
 	t.Helper()
 	var st unix.Statfs_t

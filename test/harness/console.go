@@ -40,8 +40,8 @@ func (c *Cluster) Console(s *devcluster.Server, machine string) *Console {
 	return &Console{c: c, stdin: stdin, out: out}
 }
 
-// Send types s at the console. It first waits for a shell to respond, because input may be partly
-// or wholly lost while the guest boots.
+// Send types the string s at the console. It first waits for a shell to respond, because input may
+// be partly or wholly lost while the guest boots.
 func (k *Console) Send(s string) {
 	k.c.T.Helper()
 	if !k.shellReady {

@@ -16,13 +16,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 )
 
-// TinyImage builds the counting guest image if necessary and returns its path.
+// TinyImage returns the path of the minimal test guest image, whose guest increments a counter on
+// its disk. It builds the image if necessary.
 func TinyImage(t testing.TB) string {
 	t.Helper()
 	return build(t, "tiny.sh", "tiny.img")
 }
 
-// UEFIImage builds the UEFI variant of the counting guest image and returns its path.
+// UEFIImage builds the UEFI variant of the minimal test guest image (see TinyImage) and returns its
+// path.
 func UEFIImage(t testing.TB) string {
 	t.Helper()
 	return build(t, "uefi.sh", "uefi.img", TinyImage(t))
@@ -70,8 +72,9 @@ func Kernel(t testing.TB) string {
 	return build(t, "kernel.sh", "kernel")
 }
 
-// InstallerCD builds, if necessary, a CD that installs the tiny guest like an operating system
-// without paravirtual drivers. The guest then boots from its disk.
+// InstallerCD builds an installation CD for the minimal test guest, if necessary. The CD behaves
+// like the installer of an operating system without paravirtual drivers. After the installation,
+// the guest boots from its disk.
 func InstallerCD(t testing.TB) string {
 	t.Helper()
 	return build(t, "installer.sh", "installer.iso")
@@ -95,12 +98,14 @@ func buildGuest(t testing.TB, script, image string, args ...string) {
 	}
 }
 
-// watchInterval is how often a Watcher polls the guest. It is just below the time between two
-// counts. Polling faster would be costly, because the emulated guest forks for each request.
+// watchInterval is how often a Watcher polls the guest. It is slightly shorter than the interval at
+// which the guest increments its counter. Polling faster would be costly, because the emulated
+// guest forks for each request.
 const watchInterval = 50 * time.Millisecond
 
-// Watcher continuously polls a counting guest through its published port on several servers and
-// records the acknowledged counts. The guest fsyncs each count to its disk before reporting it.
+// Watcher continuously polls the counter of a test guest, through the guest's published port on
+// several servers, and records the values. A reported value counts as acknowledged, because the
+// guest fsyncs each value to its disk before reporting it.
 type Watcher struct {
 	cluster *devcluster.Cluster
 	urls    []string
@@ -160,8 +165,8 @@ func (w *Watcher) loop(ctx context.Context) {
 	}
 }
 
-// record stores a report. It checks that the count never decreases and that a new boot finds the
-// previously acknowledged count on its disk.
+// record stores a report from the guest. It checks that the guest's counter never decreases, and
+// that after a reboot the guest finds the last acknowledged value on its disk.
 func (w *Watcher) record(r counter.Report) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -199,15 +204,16 @@ func (w *Watcher) Reports() []counter.Report {
 	return append([]counter.Report(nil), w.seen...)
 }
 
-// Err returns an error if an acknowledged count was lost.
+// Err returns an error if the guest lost a counter value that it had reported as durable.
 func (w *Watcher) Err() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err
 }
 
-// Boots returns the IDs of the boots that responded, in order. It returns an error if a boot
-// responded after a later one, which means that two instances of the machine ran at once.
+// Boots returns the boot IDs in the guest's responses, in order. It returns an error if a response
+// from an earlier boot arrived after one from a later boot, which means that two instances of the
+// machine ran at once.
 func (w *Watcher) Boots() ([]string, error) {
 	var boots []string
 	for _, s := range w.Reports() {

@@ -1,5 +1,6 @@
 // Package harness provides the shared infrastructure of the end-to-end tests: an argon binary built
-// from this tree, clusters of real servers, counting guests and watchers for them.
+// from this tree, clusters of real servers, test guests that increment a counter, and watchers that
+// poll those counters.
 //
 // It holds helpers that any end-to-end test may need. Assertions about specific behavior belong in
 // test/e2e, and fault injection in internal/cli/devcluster.
@@ -123,7 +124,7 @@ func start(t testing.TB, o devcluster.Options) *devcluster.Cluster {
 	return dc
 }
 
-// tempPrefix starts the name of each directory that start creates.
+// tempPrefix is the name prefix of the temporary directories that are created for test clusters.
 const tempPrefix = "argon-e2e-"
 
 // stop stops a cluster and removes its files.
@@ -164,8 +165,9 @@ func (c *Cluster) down() {
 	}
 }
 
-// checkNoMissedWork fails the test if a server's log shows that the leader's periodic full scan of
-// the catalog found work that the leader should already have planned.
+// checkNoMissedWork fails the test if a server's log shows that the leader missed work. The leader
+// should plan work as soon as the catalog changes, so any work that only its periodic full scan of
+// the catalog finds was missed.
 func (c *Cluster) checkNoMissedWork() {
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
@@ -298,7 +300,7 @@ func (c *Cluster) ByID(s *devcluster.Server, id string) *devcluster.Server {
 	return nil
 }
 
-// Eventually waits until f returns true. what describes the condition.
+// Eventually waits until f returns true. The string argument describes the awaited condition.
 func (c *Cluster) Eventually(what string, f func() bool) {
 	c.T.Helper()
 	deadline := time.Now().Add(Timeout)
@@ -310,8 +312,9 @@ func (c *Cluster) Eventually(what string, f func() bool) {
 	}
 }
 
-// Running waits until server s reports that a machine is running on a server not listed in not, and
-// returns that server's name.
+// Running waits until server s reports that a machine is running, and returns the name of the
+// server that runs it. It keeps waiting while that server is one of those named in the final
+// arguments.
 func (c *Cluster) Running(s *devcluster.Server, machine string, not ...string) string {
 	c.T.Helper()
 	on := ""
@@ -340,8 +343,9 @@ func (c *Cluster) Healthy(s *devcluster.Server, volume string) {
 	})
 }
 
-// Alive waits until s reports that server holds its lease. A server that has just started can
-// respond to requests, and have in-sync replicas, before it has its lease.
+// Alive waits until the first server, s, reports that the second server holds its lease. This needs
+// a separate wait, because a server that has just started can respond to requests, and have in-sync
+// replicas, before it has its lease.
 func (c *Cluster) Alive(s, server *devcluster.Server) {
 	c.T.Helper()
 	c.Eventually(server.Name+" has its lease", func() bool {

@@ -12,9 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// hashScript is the workload that a Hasher runs in the counting guest. It cyclically writes blocks
-// past the partitions of its disk, and reads each block back from the disk before overwriting it in
-// the next round. It publishes the results and the time that each block took by the guest's clock.
+// hashScript is the shell script that a Hasher runs in the test guest. The script repeatedly writes
+// blocks to the unpartitioned space at the end of the guest's disk, and reads each block back from
+// the disk before overwriting it in the next round. It publishes the results, and how long each
+// block took according to the guest's clock.
 const hashScript = `mkdir -p /run/sums /www
 cat >/run/hash <<'END'
 n=0 bad=0 last=
@@ -41,14 +42,15 @@ sh /run/hash </dev/null >/dev/null 2>&1 &
 // HasherDisk is the disk size that a Hasher's guest requires.
 const HasherDisk = "64MiB"
 
-// Hasher makes a counting guest write and verify blocks on its disk.
+// Hasher makes a test guest write and verify blocks on its disk.
 type Hasher struct {
 	c    *Cluster
 	http *http.Client
 	url  string
 }
 
-// Hash starts the workload on the guest's console. The returned Hasher polls it through server s.
+// Hash types a script at the guest's console that writes and verifies disk blocks. The returned
+// Hasher polls the script's progress through server s.
 func (c *Cluster) Hash(s *devcluster.Server, machine string, port int) *Hasher {
 	c.T.Helper()
 	h := &Hasher{c: c, url: guestURL(s, port), http: c.guestClient()}
@@ -114,7 +116,8 @@ func (h *Hasher) now() (HashProgress, bool) {
 	return now, true
 }
 
-// Block records when a block was written and how long after the previous one, by the guest's clock.
+// Block records when a disk block was written (At) and the time elapsed since the previous block
+// was written (Took), both according to the guest's clock.
 type Block struct{ At, Took time.Duration }
 
 // Blocks returns all blocks written so far.

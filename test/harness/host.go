@@ -15,9 +15,9 @@ import (
 const hostTimeout = 3 * time.Minute
 
 // OnDebian runs a shell script as root on an emulated host with Debian's kernel, which has modules
-// that the local kernel may lack. programs names local executables, by name or path, that are made
-// available in its PATH. The test fails unless the script exits with 0. OnDebian returns the
-// output.
+// that the local kernel may lack. The final arguments are the names or paths of local executables
+// to make available in the script's PATH. The test fails unless the script exits with 0. OnDebian
+// returns the output.
 func OnDebian(t testing.TB, script string, programs ...string) string {
 	t.Helper()
 	dir := t.TempDir()

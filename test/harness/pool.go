@@ -106,7 +106,7 @@ func (p *Pool) release(c *Cluster, network Network) {
 	}
 }
 
-// trim stops the oldest idle clusters until at most keep are left.
+// trim stops the oldest idle clusters until no more than the given number remain.
 func (p *Pool) trim(keep int) error {
 	p.mu.Lock()
 	n := max(0, len(p.idle)-keep)

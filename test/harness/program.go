@@ -107,14 +107,16 @@ func (c *Cluster) Get(url string) string {
 	return strings.TrimSpace(string(body))
 }
 
-// Run is the interval during which one run of an instance of the test app printed output.
+// Run describes one execution of an instance of the test app: the server that it ran on and the
+// interval during which it printed output.
 type Run struct {
 	Server     string
 	Began, End time.Time
 }
 
-// Runs returns an instance's runs on all servers. It reads the logs written by the shims, so the
-// result does not depend on what any server believed at the time.
+// Runs returns when an app instance ran, for each of its executions on any server. It reads the
+// container logs written by the shims, so the result does not depend on the state that any server
+// had recorded at the time.
 func (c *Cluster) Runs(instanceID string) map[string]Run {
 	c.T.Helper()
 	runs := map[string]Run{}

@@ -78,7 +78,7 @@ func (h *host) runOutside(args ...string) string {
 	return string(out)
 }
 
-// bind bind-mounts a directory of the test machine into the host.
+// bind bind-mounts a directory from the computer that runs the test into the simulated host.
 func (h *host) bind(from, to string) {
 	h.t.Helper()
 	inside := filepath.Join(h.root, to)
@@ -86,7 +86,8 @@ func (h *host) bind(from, to string) {
 	h.runOutside("mount", "--bind", from, inside)
 }
 
-// prepare sets up the chroot of a powered-off host, including access to the test machine's network.
+// prepare sets up a chroot for running commands in the simulated host while it is powered off. The
+// chroot has access to the network of the computer that runs the test.
 func (h *host) prepare() {
 	h.t.Helper()
 	for _, args := range [][]string{

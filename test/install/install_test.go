@@ -17,7 +17,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// maxGuideCommands is the maximum number of commands from empty servers to the first machine.
+// maxGuideCommands is the maximum number of commands that the getting-started guide may need to get
+// from freshly installed servers to the first machine.
 const maxGuideCommands = 8
 
 // step is a command from the guide and the server that it runs on.
@@ -82,7 +83,7 @@ func TestGuide(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Commands that need internet access run while the host is powered off.
+	// Commands that need internet access run in a chroot, while the simulated host is powered off.
 	first := newHost(t, "first", base)
 	first.prepare()
 	shareGo(t, first)
@@ -118,8 +119,8 @@ func TestGuide(t *testing.T) {
 	g.checkFailover()
 }
 
-// installOffline installs on a powered-off host. Missing packages must be installed, and the server
-// must be enabled to start at boot.
+// installOffline installs Argon on a simulated host that is powered off. The installation must add
+// any missing packages and enable the server to start at boot.
 func installOffline(t *testing.T, h *host) {
 	t.Helper()
 	_, said := h.sh("argon/bin/argon server install")
@@ -202,8 +203,8 @@ func (g *guideRunner) follow(s step) {
 	}
 }
 
-// checkRejectsWrongPin runs the join command with a pin that does not match the server's key, and
-// checks that nothing from the server is executed.
+// checkRejectsWrongPin runs the join command with a pinned public key hash that does not match the
+// server's key, and checks that nothing downloaded from the server is executed.
 func (g *guideRunner) checkRejectsWrongPin(h *host) {
 	g.t.Helper()
 	other := regexp.MustCompile(`sha256//\S+`).ReplaceAllString(g.join, "sha256//"+strings.Repeat("A", 43)+"=")

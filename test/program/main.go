@@ -105,8 +105,8 @@ func callServices(method, path, body string) error {
 	return nil
 }
 
-// counted is the latest report from the count function, in the same format as the counter guest's
-// (internal/cli/devcluster/counter).
+// counted holds the latest report that the count function has published. It has the same format as
+// the reports of the test guest that increments a counter (internal/cli/devcluster/counter).
 var counted atomic.Pointer[[]byte]
 
 // count keeps incrementing the number in its volume, and publishes each value once it is durable.

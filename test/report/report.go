@@ -91,8 +91,9 @@ func (r *report) add(e event) {
 }
 
 func (r *report) pass(id testID, seconds float64) {
-	// The testing package does not fail an example that has a data race. It fails only the package,
-	// and the package's output lacks the race report, so fail the example here.
+	// If an Example function has a data race, the testing package fails only the package, not the
+	// example, and the package's output lacks the race report. Mark the example as failed here, so
+	// that the report is shown.
 	if slices.Contains(r.output[id], raceHeader) {
 		r.fail(id)
 		return

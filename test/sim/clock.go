@@ -9,8 +9,8 @@ import (
 // run faster than real time, and never jumps. It is safe for concurrent use.
 type clock struct {
 	mu sync.Mutex
-	// ahead is the clock's offset from real time at the instant since. From then on, the offset
-	// grows by gains seconds per real second.
+	// ahead is the clock's offset from real time, as of the time in the "since" field. After that
+	// time, the offset grows each real second by the number of seconds in the "gains" field.
 	ahead time.Duration
 	since time.Time
 	gains int
@@ -30,7 +30,8 @@ func (c *clock) offsetLocked(now time.Time) time.Duration {
 
 // Compress speeds up the clock of the leader and the agents by the given factor, so that grace
 // periods, hold times and the balancer's rate limit expire sooner. A factor of 1 restores real
-// time. Leases stay in real time because etcd times them, and so do the servers' periodic writes.
+// time. Leases are not sped up, because etcd times them. The servers' periodic writes are not sped
+// up either.
 func (w *World) Compress(factor int) {
 	c := &w.clock
 	c.mu.Lock()

@@ -23,8 +23,8 @@ func (w *World) connect(s *server, r *argonv1.Server) (err error) {
 	return err
 }
 
-// clientFor returns a server's etcd client. A confined server cannot share one, because voters
-// identify the caller by the connection's certificate.
+// clientFor returns a server's etcd client. A confined server cannot share a client with other
+// servers, because voters identify the caller by the connection's certificate.
 func (w *World) clientFor(r *argonv1.Server) (_ *clientv3.Client, err error) {
 	if record.Confined(r) || w.opts.Unshared {
 		return w.register(w.anyVoter().member.NewClientFor(w.running, r))

@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// This file simulates volumes whose replicas exist only as entries in a record. Their primaries
-// update the record as internal/volume/mirror does.
+// This file simulates volumes whose replicas hold no data and exist only as entries in the volume's
+// catalog record. The simulated primaries update that record as internal/volume/mirror does.
 
 // attach attaches a volume for a machine, and drops its unreachable replicas.
 func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
@@ -31,8 +31,9 @@ func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	return s.store.PutVolumeStatus(ctx, serving(volumeID))
 }
 
-// shouldResync reports whether this server must update a volume's replicas. That is the task of the
-// primary or, if the volume is not attached, of the server with the first in-sync replica.
+// shouldResync reports whether this server is responsible for updating a volume's replicas. The
+// primary is responsible if the volume is attached. Otherwise the server with the first in-sync
+// replica is.
 func (s *server) shouldResync(v *argonv1.Volume) bool {
 	primary := v.GetAttachment().GetServerId()
 	if primary == "" || primary != s.id && !s.w.reaches(primary) && v.GetAttachment().GetMachineId() == "" {

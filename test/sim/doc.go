@@ -3,10 +3,10 @@
 //
 // The shared components are real: the voters and their etcd, the etcd client, the catalog and its
 // views, leases, the election, the controller and placement, and the distribution of the catalog to
-// other servers (docs/decisions/0035). The servers are simulated. Each holds its lease and follows
-// its records like a real server, but its guests and disks are only table entries (server.go). As
-// many servers as resources allow run the real agent (host.go). The others run a stub that writes
-// the same records.
+// other servers (docs/decisions/0035). The servers are simulated. Each holds its lease and receives
+// updates to its catalog records like a real server, but its guests and disks are only table
+// entries (server.go). The real agent runs on as many servers as resources allow (host.go). The
+// others run a stub that writes the same records.
 //
 // The package contains synthetic records, the simulated servers, fault injection and invariant
 // checks. It must not contain any cluster logic.

@@ -160,8 +160,8 @@ func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server
 	return res.GetServer(), err
 }
 
-// MakeRelay replaces one of the relays with the given server, and reports whether there were any
-// relays.
+// MakeRelay makes the given server a relay in place of an existing one. It returns false, and
+// changes nothing, if the cluster has no relays.
 func (w *World) MakeRelay(ctx context.Context, serverID string) (is bool, err error) {
 	_, err = w.store().ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if is = len(c.RelayIds) > 0; is {
@@ -187,7 +187,8 @@ func (w *World) notifyPeers(ids []string) {
 	}
 }
 
-// leaderTerm records the current leader, and when it was elected and made its first plan.
+// leaderTerm records the current leader, when it was elected, and when its controller first planned
+// changes to the cluster.
 type leaderTerm struct {
 	mu      sync.Mutex
 	leader  *voter
@@ -209,19 +210,22 @@ func (w *World) planned(time.Duration) {
 	}
 }
 
-// FirstPlan returns the time from the leader's election to its first plan.
+// FirstPlan returns the time from the leader's election until its controller first planned changes
+// to the cluster.
 func (w *World) FirstPlan() time.Duration {
 	w.term.mu.Lock()
 	defer w.term.mu.Unlock()
 	return w.term.planned.Sub(w.term.elected)
 }
 
-// Takeover holds the time from the loss of a leader to the election of the next, and from then to
-// the new leader's first plan.
+// Takeover holds the timings of a change of leader. Elected is the time from the loss of the old
+// leader to the election of the new one. Planned is the time from that election until the new
+// leader's controller first planned changes.
 type Takeover struct{ Elected, Planned time.Duration }
 
-// KillLeader cuts the power of the leader, including its etcd. It returns when the leader's lease
-// has expired. By then, any other lease lost because of the election has expired too.
+// KillLeader cuts the power of the leader, including its etcd member. It returns when the leader's
+// lease has expired. If the election caused any other server to lose its lease, that lease has also
+// expired by then.
 func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
 	old, began := w.leader(), time.Now()
 	if err := w.killVoter(ctx, old); err != nil {

@@ -16,15 +16,15 @@ import (
 
 // This file distributes the catalog to the simulated servers, using the real code but no network.
 
-// pollInterval returns how long a stub agent waits without updates before it polls its catalog
-// source. A real view waits equally long.
+// pollInterval returns how long a stub agent waits without updates before it polls the server that
+// sends it the catalog. A real catalog.View uses the same interval.
 func (w *World) pollInterval() time.Duration {
 	return catalog.ScaleTimeout(time.Second, w.opts.Servers)
 }
 
 // serve streams the catalog from a voter or a relay to a server until either side stops. A
-// simulated relay serves from a voter's view instead of its own, because the views would be
-// identical and a dozen of them would not fit in memory.
+// simulated relay reads from a voter's in-memory copy of the catalog (its view) instead of keeping
+// its own, because the copies would be identical and a dozen of them would not fit in memory.
 func (w *World) serve(ctx context.Context, sourceID, serverID string, requests catalog.Requests, answers catalog.Responses) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -91,7 +91,8 @@ func (s *server) call(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	return streamEnd[request, answer]{ctx, requests, answers}
 }
 
-// follow streams the stub's part of the catalog from the source that a view would choose.
+// follow receives the catalog records that concern the stub agent's server. It streams them from
+// the same voter or relay that a real catalog.View would choose.
 func (s *stubAgent) follow(ctx context.Context) {
 	tellers := catalog.SourcePicker{ServerID: s.id}
 	for ctx.Err() == nil {
@@ -138,8 +139,9 @@ func (t *stubStream) Receive() (*argonv1.FollowCatalogRequest, error) {
 	return &argonv1.FollowCatalogRequest{Revision: t.revision.Load()}, nil
 }
 
-// Send implements catalog.Responses. Thousands of views would not fit in one process, so it keeps
-// only the server's machines and volumes, and shares those records with the source.
+// Send implements catalog.Responses. It keeps only the records of the server's machines and
+// volumes, and shares them with the sender instead of copying them, because thousands of complete
+// catalog.View caches would not fit in one process.
 func (t *stubStream) Send(res *argonv1.FollowCatalogResponse) error {
 	s := t.server
 	if t.machines == nil {

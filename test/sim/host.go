@@ -23,8 +23,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// host is a simulated server that runs the real agent, catalog view and lease gate, with simulated
-// guests and disks. The guests and disks survive a restart of the agent.
+// host is a simulated server that runs the real agent, the real catalog cache (view) and the real
+// lease check, with simulated guests and disks. The guests and disks survive a restart of the
+// agent.
 type host struct {
 	*server
 	guests   fake.Hypervisor

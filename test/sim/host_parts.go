@@ -57,8 +57,8 @@ func (*replicas) DeleteSnapshot(string, uint32, uint32) error           { return
 func (*replicas) Compact(context.Context, string, uint32) (bool, error) { return false, nil }
 func (*replicas) Flatten(context.Context, string, uint32) (bool, error) { return false, nil }
 
-// nopResources stubs the disk space, ports, networks, directories and seeds of guests that need
-// none.
+// nopResources is a no-op implementation of the resources that the agent manages for guests: disk
+// space, ports, networks, directories and cloud-init seeds. Simulated guests need none of them.
 type nopResources struct{}
 
 func (nopResources) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{}, nil }

@@ -13,7 +13,8 @@ type renewals struct {
 	least time.Duration
 }
 
-// note records a renewal that arrived with the given time left before the server's deadline.
+// note records a lease renewal. The argument is the time that remained until the server's lease
+// deadline when the renewal arrived.
 func (r *renewals) note(left time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -35,8 +36,9 @@ func (w *World) Lapses() int {
 	return n
 }
 
-// Margin returns the least time that was left before the deadline at any renewal since the previous
-// call. It is negative after a lapse. The first call only starts the measurement.
+// Margin returns the shortest time by which any lease renewal beat its deadline since the previous
+// call. It is negative if a renewal missed its deadline. The first call only starts the
+// measurement.
 func (w *World) Margin() time.Duration {
 	w.renewals.mu.Lock()
 	defer w.renewals.mu.Unlock()

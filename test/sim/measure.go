@@ -44,7 +44,7 @@ type Load struct {
 	// simulated servers and their clients. Rest covers Go's scheduler and garbage collector for all
 	// parts.
 	Voters, Relays, Servers, Rest float64
-	// Process is the total according to the kernel.
+	// Process is the CPU usage of the whole process in cores, as reported by the kernel.
 	Process float64
 	// Writes is the number of catalog writes per second. Keys is the number of changed keys per
 	// second, by key prefix.
@@ -99,8 +99,8 @@ func (w *World) MeasureLeases(ctx context.Context, d time.Duration) (Load, error
 	return w.Measure(ctx, d)
 }
 
-// Peers returns the number of other servers that a server sends to, for its attached volumes and
-// for its networks. Each result is the maximum over a sample of fifty servers.
+// Peers returns how many other servers one server sends traffic to, counted separately for its
+// attached volumes and for its networks. Each result is the maximum over a sample of fifty servers.
 func (w *World) Peers() (volumes, networks int) {
 	st := w.firstVoter().view.State()
 	for i := 0; i < w.opts.Servers; i += max(1, w.opts.Servers/50) {
@@ -171,8 +171,9 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// VoterHeap stops all simulated servers, and returns the remaining memory per voter in bytes and
-// the time that a garbage collection of it takes. Only Close may be called afterwards.
+// VoterHeap stops all simulated servers. It returns the heap size per voter that remains
+// afterwards, in bytes, and the duration of a garbage collection of that heap. Only Close may be
+// called afterwards.
 func (w *World) VoterHeap() (heap int64, collection time.Duration) {
 	w.stopServers()
 	runtime.GC()
@@ -244,7 +245,8 @@ func cpuByPart(r io.Reader) (map[string]time.Duration, error) {
 	return parts, nil
 }
 
-// fields calls do for each field of a protobuf message, with its varint value or its bytes.
+// fields calls the given function for each field of a protobuf message, with the field's varint
+// value or its bytes.
 func fields(message []byte, do func(n protowire.Number, v uint64, b []byte)) {
 	for len(message) > 0 {
 		n, kind, size := protowire.ConsumeTag(message)

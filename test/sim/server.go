@@ -30,8 +30,8 @@ type server struct {
 	typed *confined.Client // nil unless the server is confined
 	actor actor
 
-	// life is the context of the server's current run, and stop cancels it. up is set while other
-	// servers can reach this server.
+	// The life field holds a context that lasts until the server stops, and the stop function
+	// cancels that context. The up field is true while other servers can reach this server.
 	stop  context.CancelFunc
 	life  atomic.Pointer[context.Context]
 	up    atomic.Bool
@@ -46,7 +46,8 @@ type server struct {
 // actor reconciles a server with its records. It is either the real agent (host.go) or a stub
 // (stub_agent.go).
 type actor interface {
-	// start starts the actor's loops. renewed must be called after each lease renewal.
+	// start starts the actor's loops. The caller must call the returned function after each lease
+	// renewal.
 	start(ctx context.Context) (renewed func(until time.Duration))
 	// synced reports whether the actor has received the catalog since it started.
 	synced() bool
@@ -58,7 +59,8 @@ type actor interface {
 	anyAttachedVolume() string
 }
 
-// start starts the server with no state except its guests, if they may still run.
+// start starts the server's daemon without any previous state. Only the server's guests carry over,
+// and only if its lease has not expired.
 func (s *server) start() {
 	ctx, cancel := context.WithCancel(s.w.running)
 	s.stop = cancel
@@ -84,7 +86,8 @@ func (s *server) start() {
 	s.loops.Go(func() { s.every(ctx, max(5*time.Second, record.ReportPause(s.w.opts.Servers)), s.reportLoad) })
 }
 
-// every calls write periodically, except while MeasureLeases has suspended periodic writes.
+// every calls the write callback at the given interval, except while MeasureLeases has suspended
+// periodic writes.
 func (s *server) every(ctx context.Context, interval time.Duration, write func(context.Context) error) {
 	for pause := rand.N(interval); backoff.Sleep(ctx, pause) == nil; pause = interval {
 		if s.w.quiet.Load() {
@@ -96,7 +99,8 @@ func (s *server) every(ctx context.Context, interval time.Duration, write func(c
 	}
 }
 
-// reportLoad reports a load that changes every time.
+// reportLoad writes the server's resource usage to the catalog. It uses a random value, so that
+// every report changes the record.
 func (s *server) reportLoad(ctx context.Context) error {
 	_, err := s.store.Servers.Update(ctx, s.id, func(r *argonv1.Server) error {
 		r.Used = &argonv1.Resources{DiskBytes: rand.Uint64N(1 << 30)}

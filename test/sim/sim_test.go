@@ -73,7 +73,8 @@ func TestFaults(t *testing.T) {
 }
 
 // TestLeaderIsLost checks that no guest stops when the cluster loses its leader, which is also the
-// etcd leader. The cluster has more servers than the other voters forward lease renewals for.
+// etcd leader. An etcd follower forwards lease renewals for only a limited number of servers and
+// redirects the rest to the etcd leader. The test's cluster is large enough to exceed that limit.
 func TestLeaderIsLost(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // The timeout only detects a hang.
 	defer cancel()

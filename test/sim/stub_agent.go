@@ -29,8 +29,8 @@ type stubAgent struct {
 	volumes  map[string]*argonv1.Volume
 	// guests maps the running guests to their epochs.
 	guests map[string]uint64
-	// busy has an entry for each running job. The value is true if the job became due again while
-	// it was running.
+	// busy has an entry for each reconciliation task (job) that is running. The value is true if
+	// the task was needed again while it was running.
 	busy map[string]bool
 }
 
@@ -108,8 +108,8 @@ func (s *stubAgent) work(ctx context.Context) {
 	}
 }
 
-// pause waits after a failed job. Like the agent, it backs off further each time the catalog is
-// unavailable.
+// pause waits after a reconciliation task has failed. As in the real agent, the delay increases
+// each time that the catalog is unavailable.
 func (s *stubAgent) pause(ctx context.Context, j job, err error) {
 	if err == nil || ctx.Err() != nil {
 		s.unanswered.Store(0)
@@ -136,7 +136,7 @@ type job struct {
 	run func(context.Context) error
 }
 
-// due returns the jobs that are needed and not already running.
+// due returns the reconciliation tasks that are needed and not already running.
 func (s *stubAgent) due() (jobs []job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -100,8 +100,9 @@ func (v *voter) run(w *World, address string) error {
 	return nil
 }
 
-// lead runs the leader's loops. The loop that manages the voters stops before any simulated server
-// is added, because simulated servers cannot run etcd.
+// lead runs the leader's loops. The loop that manages the set of voters is stopped before any
+// simulated server is added. Otherwise it could make a simulated server a voter, and simulated
+// servers cannot run etcd.
 func (w *World) lead(ctx context.Context, v *voter) error {
 	forming, formed := context.WithCancel(ctx)
 	defer formed()

@@ -13,8 +13,9 @@ import (
 
 // Tally counts the unhealthy machines and volumes.
 type Tally struct {
-	// Unplaced counts machines without a reachable server, and Down those that are not running.
-	// Degraded counts volumes with fewer reachable in-sync replicas than desired.
+	// Unplaced counts the machines that are not assigned to a reachable server. Down counts the
+	// machines that are not running. Degraded counts the volumes with fewer reachable in-sync
+	// replicas than desired.
 	Unplaced, Down, Degraded int
 }
 
@@ -36,8 +37,8 @@ type watch struct {
 	tally   Tally
 	at      time.Time
 	changed chan struct{}
-	// faults counts the times that servers have failed or recovered. tallied is the value that
-	// faults had when the tally was computed, so the tally is stale if the two differ.
+	// faults counts the times that servers have failed or recovered. The tallied field is the value
+	// of that counter when the Tally was last computed, so the Tally is stale if the two differ.
 	faults, tallied int
 	dirtyServers    []string // dirtyServers lists the servers that have failed or returned since the last update.
 	// peak is the highest number of writes per second since Peak was last called.
@@ -53,7 +54,8 @@ func startWatch(w *World) *watch {
 	return t
 }
 
-// invalidate schedules a recount of everything on the given servers.
+// invalidate schedules an update of the Tally for all machines and volumes on the given servers,
+// which have failed or recovered.
 func (t *watch) invalidate(serverIDs []string) {
 	t.mu.Lock()
 	t.faults++
@@ -104,8 +106,8 @@ func (t *watch) run() {
 	}
 }
 
-// update recomputes the tally from the catalog changes and for the servers in dirtyIDs. It records
-// faultCount as the number of faults that the tally reflects.
+// update recomputes the Tally for the records that have changed and for the servers in dirtyIDs. It
+// saves faultCount as the number of server failures and recoveries that the Tally reflects.
 func (t *watch) update(st *catalog.State, changes catalog.Changes, faultCount int, dirtyIDs []string) {
 	for _, id := range dirtyIDs {
 		for m := range st.MachinesOn(id) {
@@ -165,8 +167,8 @@ func mark(set map[string]struct{}, id string, in bool) {
 	}
 }
 
-// Until waits until good returns true for the current tally, and returns the time at which that
-// tally was computed.
+// Until waits until the given predicate returns true for the current counts of unhealthy machines
+// and volumes, and returns the time at which those counts were computed.
 func (w *World) Until(ctx context.Context, what string, good func(Tally) bool) (time.Time, error) {
 	t := w.watch
 	for {

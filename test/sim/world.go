@@ -40,8 +40,8 @@ type Options struct {
 	// Each confined server has its own certificate and connections, and accesses the catalog
 	// through typed RPCs instead of etcd.
 	Confined bool
-	// Unshared gives servers that are not confined their own certificates and connections too, so
-	// that results can be compared with Confined. Confined and Unshared each need two file
+	// Unshared gives each server its own certificate and connections even if it is not confined, so
+	// that results can be compared with a run that sets Confined. Either option needs two file
 	// descriptors for every pair of a server and a voter.
 	Unshared bool
 	// Settings are the cluster's settings. Scrubbing is always disabled.
@@ -66,8 +66,8 @@ const (
 // World is a simulated cluster in this process. Its methods must be called from one goroutine.
 type World struct {
 	opts Options
-	// settled is canceled when the set of voters is complete. filled is closed when the servers are
-	// up and the controller may start.
+	// settled is a context that is canceled once all voters have joined. filled is a channel that
+	// is closed when the servers are up and the controller may start.
 	settled context.Context
 	settle  context.CancelFunc
 	filled  chan struct{}
@@ -165,7 +165,8 @@ func (w *World) begin(ctx context.Context) error {
 	return w.WaitForSteadyState(ctx)
 }
 
-// startRelays makes the first servers relays, as in a cluster that has grown over time.
+// startRelays designates the lowest-numbered servers as relays, as in a cluster that has grown over
+// time.
 func (w *World) startRelays(ctx context.Context) error {
 	var ids []string
 	for i := range catalog.DesiredRelays(w.opts.Servers + w.opts.Voters) {

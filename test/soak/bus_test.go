@@ -19,8 +19,8 @@ import (
 const publishInterval = 50 * time.Millisecond
 
 // queueWorkload exercises a durable queue on the bus. It publishes and consumes messages through
-// the test app's instances while servers fail. A message that the bus acknowledged but never
-// delivers is lost.
+// the test app's instances while servers fail. If the bus acknowledges a message but never delivers
+// it, the message counts as lost.
 type queueWorkload struct {
 	k *kvWorkload
 

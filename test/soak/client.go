@@ -12,9 +12,9 @@ import (
 // an error that it must never return.
 var ErrViolation = errors.New("volume violated its guarantees")
 
-// Work sends the ledger's requests to the volume one at a time until the channel enough is closed.
-// It calls the answered callback after each request. An error other than ErrViolation means that
-// the connection has ended.
+// Work sends random requests, chosen by the Ledger, to the volume one at a time until the given
+// channel is closed. It calls the answered callback after each request. An error other than
+// ErrViolation means that the connection has ended.
 func (l *Ledger) Work(client *nbdclient.Client, enough <-chan struct{}, answered func()) error {
 	for {
 		select {
@@ -34,7 +34,8 @@ func (l *Ledger) Work(client *nbdclient.Client, enough <-chan struct{}, answered
 	}
 }
 
-// Verify reads and checks all cells. It must not run concurrently with Work.
+// Verify reads all sectors that the Ledger tracks and checks their contents. It must not run
+// concurrently with Work.
 func (l *Ledger) Verify(client *nbdclient.Client, answered func()) error {
 	const chunk = 512
 	buf := make([]byte, chunk*CellSize)

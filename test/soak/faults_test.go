@@ -22,8 +22,8 @@ type event struct {
 	ends bool
 }
 
-// runSchedule injects and reverts each fault of a schedule, then waits for the rest of the
-// duration.
+// runSchedule injects and reverts each fault of a schedule, then waits until the given total
+// duration has elapsed.
 func (w *soakEnv) runSchedule(ctx context.Context, steps []Step, during time.Duration) error {
 	var events []event
 	for _, s := range steps {
@@ -152,7 +152,7 @@ func (w *soakEnv) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Se
 
 // cutPower cuts the power of the given servers. Acknowledged but unflushed writes must survive if
 // an in-sync replica on a fault-free server has them. If such a replica is not known to exist,
-// cutPower tells the jobs, through w.cuts, that only flushed writes must survive.
+// cutPower increments w.cuts, which tells the I/O jobs that only flushed writes must survive.
 func (w *soakEnv) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	sure := len(on) == 1 && !w.othersFaulty(on[0])
 	for _, j := range w.jobs {

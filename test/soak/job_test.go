@@ -23,16 +23,19 @@ import (
 )
 
 const (
-	// writers is the number of concurrent ledger requests.
+	// writers is the number of concurrent requests that the Ledger sends to a volume.
 	writers = 4
-	// stallTimeout is how long a session may make no progress before the job tries another server.
+	// stallTimeout is how long I/O to a volume may make no progress before the job attaches the
+	// volume on another server.
 	stallTimeout = 20 * time.Second
-	// fioRoundTimeout bounds one fio round, which normally takes seconds. If it expires while
-	// ledger requests still complete, a fio request has been left unanswered.
+	// fioRoundTimeout bounds one round of fio writes and verification, which normally takes
+	// seconds. If it expires while the Ledger's requests to the same volume still complete, the
+	// volume has left a fio request unanswered.
 	fioRoundTimeout = 2 * time.Minute
 )
 
-// job runs I/O against one volume, in sessions on varying servers.
+// job runs I/O against one volume. It does so in a series of sessions, each of which attaches the
+// volume on a randomly chosen server.
 type job struct {
 	w      *soakEnv
 	name   string
@@ -96,8 +99,9 @@ func (j *job) run(ctx context.Context) {
 	}
 }
 
-// notePowerCuts informs the ledger of new power cuts. That includes cuts between sessions, because
-// the last session may not have ended cleanly.
+// notePowerCuts informs the Ledger of the power cuts since the previous call. That includes cuts
+// while the job was not connected to the volume, because its last connection might have ended
+// uncleanly.
 func (j *job) notePowerCuts() {
 	if now := j.w.cuts.Load(); now != j.cuts {
 		j.cuts = now
@@ -132,7 +136,7 @@ func (j *job) server() *devcluster.Server {
 	return s
 }
 
-// session attaches the volume on server s and runs I/O against it for a while. The used result
+// session attaches the volume on server s and runs I/O against it for a while. The first result
 // reports whether the I/O could start.
 func (j *job) session(ctx context.Context, s *devcluster.Server) (used bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)

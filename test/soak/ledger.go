@@ -53,7 +53,7 @@ type cell struct {
 	later   []*mark // records issued after flushed, oldest first
 }
 
-// mark is a record in a cell's history. A trim is a record of zeros.
+// mark is one write in the history of a tracked sector. A trim is recorded as a write of zeros.
 type mark struct {
 	number uint64
 	zeros  bool
@@ -61,7 +61,7 @@ type mark struct {
 	ack    uint64 // value of acks when it was acknowledged or read; 0 if unknown
 }
 
-// NewLedger returns a ledger for n zeroed cells starting at offset off.
+// NewLedger returns a Ledger that tracks n initially zero sectors, starting at the byte offset off.
 func NewLedger(tag uint64, off int64, n int, seed uint64) *Ledger {
 	l := &Ledger{tag: tag, off: off, rng: rand.New(rand.NewPCG(seed, tag)), cells: make([]cell, n)}
 	for i := range l.cells {
@@ -83,7 +83,7 @@ const (
 	Flush
 )
 
-// Op is an in-flight operation. No two in-flight operations touch the same cell.
+// Op is an in-flight operation. No two in-flight operations touch the same sector.
 type Op struct {
 	Kind     Kind
 	Off, Len int64
@@ -143,8 +143,8 @@ func (l *Ledger) kind() Kind {
 	return Flush
 }
 
-// claimRandom picks a range of idle cells and marks them busy. Short ranges are more likely than
-// long ones.
+// claimRandom picks a range of sectors that no in-flight operation uses, and marks them busy. Short
+// ranges are more likely than long ones.
 func (l *Ledger) claimRandom() (first, n int) {
 	for {
 		n := 1 + l.rng.IntN(1<<l.rng.IntN(8))
@@ -169,7 +169,7 @@ func (l *Ledger) claim(first, n int) bool {
 }
 
 // End records the outcome of an operation. It returns an error if a read returned data that the
-// cells may not hold.
+// recorded writes cannot explain.
 func (l *Ledger) End(o *Op, ok bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -200,7 +200,8 @@ func (l *Ledger) End(o *Op, ok bool) error {
 	return nil
 }
 
-// markDurable records that all writes with an acknowledgement number up to covers are durable.
+// markDurable records that writes have become durable. Writes are numbered in the order of their
+// acknowledgement, and the argument is the highest number that is now durable.
 func (l *Ledger) markDurable(covers uint64) {
 	for i := range l.cells {
 		l.cells[i].markDurable(covers)
@@ -228,7 +229,8 @@ func (l *Ledger) NotePowerCut() {
 	}
 }
 
-// Observe checks and records data that was read starting at cell first.
+// Observe checks and records data that was read from the volume. The first argument is the index of
+// the tracked sector at which the data starts.
 func (l *Ledger) Observe(first int, data []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -266,7 +268,7 @@ func (l *Ledger) observe(first int, data []byte) error {
 
 func (l *Ledger) observeCell(index int, data []byte) error {
 	c := &l.cells[index]
-	// Find the newest matching record, because zeros can match several.
+	// Find the newest write that matches the data, because all-zero data can match several writes.
 	from := c.oldest()
 	for i := len(c.later) - 1; i >= max(from, 0); i-- {
 		if l.holds(data, index, c.later[i]) {
@@ -284,8 +286,8 @@ func (l *Ledger) observeCell(index int, data []byte) error {
 	return fmt.Errorf("cell %d at offset %d holds %s, want one of %s", index, l.Off(index), l.describe(data), c.describe(from))
 }
 
-// oldest returns the index in later of the oldest record that the cell may hold, or -1 for the
-// flushed record.
+// oldest returns the index in c.later of the oldest write whose data the sector can still hold. It
+// returns -1 if the sector can still hold the last flushed write.
 func (c *cell) oldest() int {
 	for i := len(c.later) - 1; i >= 0; i-- {
 		if c.later[i].ack > 0 {
@@ -295,8 +297,9 @@ func (c *cell) oldest() int {
 	return -1
 }
 
-// recordMagic starts every record. It is followed by the tag, the cell index and the record number,
-// from which the remaining bytes are derived.
+// recordMagic is the first field of every sector that the Ledger writes. It is followed by the
+// Ledger's tag, the sector's index and the write's number. The sector's remaining bytes are derived
+// from those values.
 const recordMagic = 0x4147524e4c454447
 
 func (l *Ledger) fill(b []byte, index int, number uint64) {

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// ledgerFixture is a single-cell ledger with test helpers.
+// ledgerFixture is a Ledger that tracks a single sector, with test helpers.
 type ledgerFixture struct {
 	*testing.T
 	l *Ledger

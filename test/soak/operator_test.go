@@ -21,8 +21,9 @@ const (
 	maxSize        = 2 * volumeSize
 )
 
-// operator runs administrative commands on volumes that are in use. It creates, verifies, removes
-// and rolls back to snapshots, and resizes and scrubs volumes. Commands may fail during faults.
+// operator runs administrative commands on volumes that are in use. It creates, verifies and
+// removes snapshots, and rolls volumes back to them. It also resizes and scrubs volumes. Commands
+// may fail during faults.
 type operator struct {
 	w         *soakEnv
 	rng       *rand.Rand
@@ -189,7 +190,8 @@ func (o *operator) scrub(ctx context.Context, j *job) error {
 	return err
 }
 
-// verifyClone reads the ledger's region of a clone and checks it against the snapshot's model.
+// verifyClone reads the part of a clone that the Ledger tracks, and checks it against the expected
+// contents of the snapshot.
 func (o *operator) verifyClone(ctx context.Context, s *devcluster.Server, clone string, j *job, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()

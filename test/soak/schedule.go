@@ -10,7 +10,7 @@ import (
 // Fault is a kind of failure to inject.
 type Fault string
 
-// The faults. All except Daemon have a duration.
+// These are the kinds of fault. All except Daemon last for a period of time.
 const (
 	Kill     Fault = "kill"          // kill all processes of a server at once
 	Daemon   Fault = "kill daemon"   // kill only the daemon; the supervisor restarts it
@@ -55,8 +55,8 @@ const (
 )
 
 // Schedule plans faults for the given number of servers and duration. The result is deterministic
-// for a seed. At most two servers are affected at any time, except by faults that affect most
-// servers, which never overlap with another fault.
+// for a seed. A fault that affects most of the servers never overlaps with another fault. At all
+// other times, at most two servers are affected.
 func Schedule(seed uint64, servers int, during time.Duration) []Step {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	var steps []Step
@@ -118,8 +118,8 @@ func lastEnd(steps []Step) time.Duration {
 	return end
 }
 
-// canAdd reports whether a fault can be added without affecting a server twice or more than two
-// servers at once.
+// canAdd reports whether a fault can be added to a schedule. It cannot if a server would have two
+// faults at once, or if more than two servers would be affected at once.
 func canAdd(steps []Step, s Step) bool {
 	struck := make(map[int]bool)
 	for _, other := range steps {

@@ -2,8 +2,8 @@ package soak
 
 import "fmt"
 
-// SnapshotModel describes the allowed contents of a snapshot: the state of the cells at some
-// instant while the snapshot was being taken.
+// SnapshotModel describes the allowed contents of a snapshot: the state of the Ledger's sectors at
+// some instant while the snapshot was being taken.
 type SnapshotModel struct {
 	ledger *Ledger
 	cells  [][]*mark // candidate records per cell, oldest first
@@ -40,8 +40,8 @@ func (p *SnapshotModel) Close() {
 	}
 }
 
-// Restore updates the ledger after an attempt to roll the volume back to the snapshot. sure is true
-// if the rollback definitely happened, and false if its outcome is unknown.
+// Restore updates the Ledger after an attempt to roll the volume back to the snapshot. The argument
+// is true if the rollback definitely happened, and false if its outcome is unknown.
 func (p *SnapshotModel) Restore(sure bool) {
 	l := p.ledger
 	l.mu.Lock()

@@ -32,7 +32,8 @@ const (
 	servers    = 5
 	diskSize   = 2 << 30
 	volumeSize = 64 << 20
-	// The ledger uses the first half of a volume, and fio uses the second.
+	// The writes that the Ledger tracks go to the first half of a volume, and fio uses the second
+	// half.
 	ledgerSize = 24 << 20
 	fioOffset  = volumeSize / 2
 )
@@ -53,8 +54,8 @@ type soakEnv struct {
 
 // TestSoak injects every kind of fault into five servers while volumes are written, trimmed and
 // flushed, and checks that nothing is lost. Meanwhile a machine with a floating IP migrates, a
-// singleton app counts on its volume, and the instances of another app share keys and a queue on
-// the bus.
+// singleton app increments a counter on its volume, and the instances of another app share a
+// key-value store and a queue on the bus.
 func TestSoak(t *testing.T) {
 	harness.NeedRoot(t)
 	for app, pkg := range map[string]string{"fio": "fio", "mkfs.ext4": "e2fsprogs", "ip": "iproute2"} {
@@ -226,7 +227,8 @@ func diskUsage(dir string) int64 {
 	return sum
 }
 
-// sum checks the ledger's region on a server and returns a checksum of the whole volume.
+// sum reads the volume on server s, verifies the part that the Ledger tracks, and returns a
+// checksum of the whole volume.
 func (w *soakEnv) sum(s *devcluster.Server, j *job) (string, error) {
 	ctx, cancel := context.WithTimeout(w.T.Context(), harness.Timeout)
 	defer cancel()

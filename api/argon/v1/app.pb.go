@@ -95,16 +95,16 @@ type App struct {
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	// A rolling update is in progress. AppSpec.on_update_failure decides what happens if it fails.
 	Updating bool `protobuf:"varint,7,opt,name=updating,proto3" json:"updating,omitempty"`
-	// For a job: the number of runs started, the start of the last run, and the time when all its tasks
-	// had ended.
+	// These fields apply only to a job. They are the number of runs started so far, the time when the
+	// last run started, and the time when all tasks of that run had ended.
 	Run        uint32                 `protobuf:"varint,8,opt,name=run,proto3" json:"run,omitempty"`
 	RunStarted *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=run_started,json=runStarted,proto3" json:"run_started,omitempty"`
 	RunEnded   *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=run_ended,json=runEnded,proto3" json:"run_ended,omitempty"`
-	// A revision number. Instances with a lower revision are restarted, even if their configuration is
-	// unchanged.
+	// Instances whose revision is lower than this number are restarted, even if their configuration
+	// is unchanged.
 	Restart uint32 `protobuf:"varint,11,opt,name=restart,proto3" json:"restart,omitempty"`
-	// The update is paused because a new instance is not healthy; problem has the reason. The update
-	// resumes when that instance becomes healthy.
+	// The update is paused because a new instance is not healthy. The problem field gives the reason.
+	// The update resumes when that instance becomes healthy.
 	UpdatePaused  bool `protobuf:"varint,12,opt,name=update_paused,json=updatePaused,proto3" json:"update_paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -245,8 +245,9 @@ type AppSpec struct {
 	// The minimum number of instances that keep running during updates and drains. If it is 0, a tenth
 	// of the instances may be down at once, or one instance if there are fewer than twenty.
 	MinAvailable uint32 `protobuf:"varint,9,opt,name=min_available,json=minAvailable,proto3" json:"min_available,omitempty"`
-	// The names of the apps that may join this app's messaging group (Container.share). Changing the
-	// list replaces no instance, and a rollback does not change it.
+	// The names of the apps that may join this app's messaging group (Container.messaging_group).
+	// Changing the list does not cause instances to be replaced, and rolling the app back does not
+	// change the list.
 	AllowMessaging []string `protobuf:"bytes,30,rep,name=allow_messaging,json=allowMessaging,proto3" json:"allow_messaging,omitempty"`
 	// How long each new instance may take to become healthy during an update. 0 means two minutes.
 	UpdateDeadline *durationpb.Duration `protobuf:"bytes,20,opt,name=update_deadline,json=updateDeadline,proto3" json:"update_deadline,omitempty"`

@@ -1180,8 +1180,9 @@ type RemoveAppRequest struct {
 	Force bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	// See SetAppRequest.revision.
 	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The removal is refused with ERROR_REASON_WOULD_LOSE_DATA if it would destroy anything
-	// that is not listed here. ErrorDetail.losses has the entries.
+	// The data losses that the caller accepts. If the removal would destroy anything that is not
+	// listed here, it is refused with ERROR_REASON_WOULD_LOSE_DATA, and ErrorDetail.losses gives the
+	// entries to add.
 	AcceptedLosses []string `protobuf:"bytes,4,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
 	// Accept all losses without listing them. This does not override deletion protection.
 	AcceptLoss    bool `protobuf:"varint,5,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
@@ -1310,10 +1311,11 @@ type ReadAppLogRequest struct {
 	Lines uint32 `protobuf:"varint,4,opt,name=lines,proto3" json:"lines,omitempty"`
 	// Keep streaming new output.
 	Follow bool `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
-	// Start times by instance number, which override the since field. Use them to resume an interrupted
-	// stream.
+	// The time from which to return output, keyed by instance number. An entry overrides the since
+	// field for its instance. Use this map to resume an interrupted stream.
 	InstanceSince map[uint32]*timestamppb.Timestamp `protobuf:"bytes,6,rep,name=instance_since,json=instanceSince,proto3" json:"instance_since,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// With follow: begin with an empty response, which shows that the stream is established.
+	// If the follow field is also set, the stream begins with an empty response, which tells the
+	// client that the stream is established.
 	Bookmark      bool `protobuf:"varint,7,opt,name=bookmark,proto3" json:"bookmark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

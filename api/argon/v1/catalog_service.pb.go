@@ -24,13 +24,14 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// FollowCatalogRequest asks for the stream's current revision. The response is sent as soon as the
-// records are up to date with the given revision. The first request starts the stream.
+// FollowCatalogRequest asks how far the stream has progressed, as a catalog revision. The response
+// is sent as soon as the streamed records are up to date with the revision in the request. The
+// first request also starts the stream.
 type FollowCatalogRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The IDs of additional volumes that the server's users need, beyond the volumes that the server
-	// receives by default.
+	// The IDs of additional volumes whose records the calling server needs, beyond the volume records
+	// that it receives by default.
 	VolumeIds []string `protobuf:"bytes,2,rep,name=volume_ids,json=volumeIds,proto3" json:"volume_ids,omitempty"`
 	// In the first request: the server records that the caller already has. If unset, it has none.
 	KnownServers  *KnownServers `protobuf:"bytes,3,opt,name=known_servers,json=knownServers,proto3" json:"known_servers,omitempty"`
@@ -155,8 +156,8 @@ type FollowCatalogResponse struct {
 	Full bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
 	// How long the responding server has been without updates from the catalog.
 	Behind *durationpb.Duration `protobuf:"bytes,6,opt,name=behind,proto3" json:"behind,omitempty"`
-	// In the first response: every server in known_servers still exists, so only the server records
-	// that changed are sent.
+	// Set only in the first response. It means that every server in the request's known_servers still
+	// exists, so only the server records that changed are sent.
 	ServersKept   bool `protobuf:"varint,7,opt,name=servers_kept,json=serversKept,proto3" json:"servers_kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

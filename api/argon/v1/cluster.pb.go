@@ -91,15 +91,17 @@ type Cluster struct {
 	Created          *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created,proto3" json:"created,omitempty"`
 	CaCertificatePem string                 `protobuf:"bytes,5,opt,name=ca_certificate_pem,json=caCertificatePem,proto3" json:"ca_certificate_pem,omitempty"`
 	Settings         *Settings              `protobuf:"bytes,6,opt,name=settings,proto3" json:"settings,omitempty"`
-	// The number of times the cluster was recovered or restored. Each incarnation has a new CA, so that
-	// servers of an earlier one are rejected.
+	// The number of times the cluster was recovered or restored. Each recovery or restore begins a
+	// new incarnation of the cluster with a new CA, so that servers from an earlier incarnation are
+	// rejected.
 	Incarnation uint32 `protobuf:"varint,7,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// The CAs of earlier incarnations. A certificate from one of them proves that a server was a member
-	// of the cluster.
+	// The CAs that the cluster had before it was recovered or restored. A certificate from one of
+	// them proves that a server was a member of the cluster.
 	FormerCaCertificatesPem []string `protobuf:"bytes,8,rep,name=former_ca_certificates_pem,json=formerCaCertificatesPem,proto3" json:"former_ca_certificates_pem,omitempty"`
-	// One certificate for the key of each CA except the first, signed by the preceding CA. CAs created
-	// by a rotation within an incarnation (ca_rotation) are included. The chain proves to servers of an
-	// earlier incarnation that a later incarnation exists.
+	// A certificate chain that links the cluster's successive CAs: the key of each CA except the
+	// first is certified by the preceding CA. The chain includes CAs that were created by a rotation
+	// (ca_rotation). It proves to a server with an older CA that the cluster has since been recovered
+	// or restored.
 	SuccessionCertificatesPem []string `protobuf:"bytes,9,rep,name=succession_certificates_pem,json=successionCertificatesPem,proto3" json:"succession_certificates_pem,omitempty"`
 	// The etcd cluster that stores app data, separate from the catalog. Unset until an app needs it.
 	AppEtcd *AppEtcd `protobuf:"bytes,10,opt,name=app_etcd,json=appEtcd,proto3" json:"app_etcd,omitempty"`
@@ -113,8 +115,8 @@ type Cluster struct {
 	FormerSecretKeyId string `protobuf:"bytes,21,opt,name=former_secret_key_id,json=formerSecretKeyId,proto3" json:"former_secret_key_id,omitempty"`
 	// The most recently retired keys, which servers must delete.
 	ForgottenSecretKeyIds []string `protobuf:"bytes,22,rep,name=forgotten_secret_key_ids,json=forgottenSecretKeyIds,proto3" json:"forgotten_secret_key_ids,omitempty"`
-	// The seed from which the app CA is derived. It is unset if the secret key has never been rotated;
-	// the seed is then derived from that key.
+	// The seed from which the CA for app certificates is derived. It is unset if the secret
+	// encryption key has never been rotated, in which case the seed is derived from that key.
 	AppsCa *SecretValue `protobuf:"bytes,23,opt,name=apps_ca,json=appsCa,proto3" json:"apps_ca,omitempty"`
 	// The time at which a one-time rebalance was requested. Such a rebalance makes all proposed moves
 	// regardless of the settings. Unset if none is in progress.
@@ -404,7 +406,8 @@ func (x *AppEtcd) GetMembers() []*AppEtcdMember {
 type AppEtcdMember struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	// The etcd member ID. 0 marks the first member, which has yet to bootstrap the cluster.
+	// The etcd member ID. It is 0 for the first member until that member has bootstrapped the etcd
+	// cluster.
 	MemberId uint64 `protobuf:"varint,2,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	// The member does not vote yet.
 	Learner       bool `protobuf:"varint,3,opt,name=learner,proto3" json:"learner,omitempty"`
@@ -640,7 +643,8 @@ type Token struct {
 	SecretHash []byte                 `protobuf:"bytes,2,opt,name=secret_hash,json=secretHash,proto3" json:"secret_hash,omitempty"`
 	Created    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=created,proto3" json:"created,omitempty"`
 	Expires    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
-	// The last server that the token admitted, once the token is used up. Empty until then.
+	// The last server that joined with this token. It is empty until the token has admitted its
+	// maximum number of servers.
 	UsedBy   string `protobuf:"bytes,5,opt,name=used_by,json=usedBy,proto3" json:"used_by,omitempty"`
 	Revision int64  `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The number of servers that the token admits. 0 means one.
@@ -755,8 +759,9 @@ type ClientCertificate struct {
 	Client  string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
 	Created *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=created,proto3" json:"created,omitempty"`
 	Expires *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
-	// Who requested the certificate: "client alice", or "server s1" for the local socket. Empty for a
-	// certificate whose record was missing and was created when the certificate was used.
+	// Who requested the certificate: "client alice", or "server s1" for the local socket. It is empty
+	// if the certificate had no record, and this record was created later when the certificate was
+	// used.
 	IssuedBy string `protobuf:"bytes,5,opt,name=issued_by,json=issuedBy,proto3" json:"issued_by,omitempty"`
 	// When the certificate was revoked. Unset if it is not revoked.
 	Revoked   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=revoked,proto3" json:"revoked,omitempty"`
@@ -764,8 +769,8 @@ type ClientCertificate struct {
 	Revision  int64                  `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The certificate allows only reading the servers' metrics.
 	MetricsOnly bool `protobuf:"varint,9,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
-	// The CA that signed the certificate, as in Server.authority. Empty if the record was missing
-	// and was created when the certificate was used.
+	// The CA that signed the certificate, identified as in Server.trusted_cas. It is empty if the
+	// certificate had no record, and this record was created later when the certificate was used.
 	Authority     string `protobuf:"bytes,51,opt,name=authority,proto3" json:"authority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

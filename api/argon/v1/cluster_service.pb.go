@@ -92,8 +92,8 @@ const (
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM      SurvivabilityLimit = 1
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS    SurvivabilityLimit = 2
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY    SurvivabilityLimit = 3
-	// The capacity check for one more failure was too expensive, so Survivability.servers is a lower
-	// bound.
+	// It was too expensive to compute whether the workloads would fit after one more failure, so
+	// Survivability.servers is a lower bound.
 	SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN SurvivabilityLimit = 4
 )
 
@@ -634,8 +634,8 @@ type AdmitRequest struct {
 	CertificateRequest []byte `protobuf:"bytes,2,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
 	// The joining server's name, address, ports, zone, witness flag and capacity.
 	Server *Server `protobuf:"bytes,3,opt,name=server,proto3" json:"server,omitempty"`
-	// The old certificate of a server that rejoins from an earlier incarnation and keeps its identity.
-	// The certificate request must use the same key.
+	// The old certificate of a server that rejoins, with the same identity, after the cluster was
+	// recovered or restored. The certificate request must use the same key as this certificate.
 	FormerCertificatePem string `protobuf:"bytes,4,opt,name=former_certificate_pem,json=formerCertificatePem,proto3" json:"former_certificate_pem,omitempty"`
 	// The roles that the operator asked for. If it is empty, the server gets the
 	// roles that the token allows.
@@ -779,8 +779,8 @@ func (x *AdmitResponse) GetEtcdEndpoints() []string {
 	return nil
 }
 
-// RenewCertificateRequest is authenticated by the certificate together with a request signed by its
-// key.
+// RenewCertificateRequest carries its own authentication: the server's current certificate, and a
+// certificate request that is signed with that certificate's key.
 type RenewCertificateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The server's current certificate, which may have expired.
@@ -1284,9 +1284,11 @@ type Survivability struct {
 	Limit SurvivabilityLimit `protobuf:"varint,2,opt,name=limit,proto3,enum=argon.v1.SurvivabilityLimit" json:"limit,omitempty"`
 	// The cause in one line, such as "3 of 3 voters are up".
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
-	// The outermost zones whose failure the cluster would not survive.
+	// The zones whose failure the cluster would not survive. If such zones are nested, only the
+	// outermost one is listed.
 	CriticalZones []string `protobuf:"bytes,4,rep,name=critical_zones,json=criticalZones,proto3" json:"critical_zones,omitempty"`
-	// The number of zones for which the capacity check was too expensive.
+	// The number of zones for which it is unknown whether the workloads would fit after the zone
+	// fails, because the check was too expensive to compute.
 	UnknownZones  uint32 `protobuf:"varint,5,opt,name=unknown_zones,json=unknownZones,proto3" json:"unknown_zones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1357,17 +1359,20 @@ func (x *Survivability) GetUnknownZones() uint32 {
 	return 0
 }
 
-// SpareCapacity describes the failures after which all running workloads would fit on the remaining
-// servers.
+// SpareCapacity describes which server and zone failures would leave enough capacity for all
+// running workloads.
 type SpareCapacity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of arbitrary servers that may fail at once, at most 3.
 	Servers uint32 `protobuf:"varint,1,opt,name=servers,proto3" json:"servers,omitempty"`
-	// The outermost zones whose failure would leave too little capacity.
+	// The zones whose failure would leave too little capacity. If such zones are nested, only the
+	// outermost one is listed.
 	CriticalZones []string `protobuf:"bytes,2,rep,name=critical_zones,json=criticalZones,proto3" json:"critical_zones,omitempty"`
-	// The capacity check for one more server failure was too expensive.
+	// It is unknown whether the workloads would fit after one more server failure, because the check
+	// was too expensive to compute.
 	MoreUnknown bool `protobuf:"varint,3,opt,name=more_unknown,json=moreUnknown,proto3" json:"more_unknown,omitempty"`
-	// The number of zones for which the capacity check was too expensive.
+	// The number of zones for which it is unknown whether the workloads would fit after the zone
+	// fails, because the check was too expensive to compute.
 	ZonesUnknown  uint32 `protobuf:"varint,4,opt,name=zones_unknown,json=zonesUnknown,proto3" json:"zones_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2139,7 +2144,8 @@ type ShowBalanceResponse struct {
 	// The imbalance score: the standard deviation of server utilization in percentage points, summed
 	// over CPU, memory and disk. 0 means perfectly balanced.
 	Score float64 `protobuf:"fixed64,2,opt,name=score,proto3" json:"score,omitempty"`
-	// The score after the moves, excluding moves of machines that RunBalance would not make either.
+	// The imbalance score that the proposed moves would achieve. Machine moves that even RunBalance
+	// would not make are not counted.
 	ScoreAfter float64          `protobuf:"fixed64,3,opt,name=score_after,json=scoreAfter,proto3" json:"score_after,omitempty"`
 	Servers    []*BalanceServer `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
 	Moves      []*BalanceMove   `protobuf:"bytes,5,rep,name=moves,proto3" json:"moves,omitempty"`
@@ -2352,8 +2358,9 @@ type BalanceMove struct {
 	// The move is in progress.
 	InProgress bool   `protobuf:"varint,8,opt,name=in_progress,json=inProgress,proto3" json:"in_progress,omitempty"`
 	ImageName  string `protobuf:"bytes,9,opt,name=image_name,json=imageName,proto3" json:"image_name,omitempty"`
-	// The violated placement rule that the move fixes: "zones", "anti-affinity" or "affinity". Such a
-	// move is made regardless of its gain. Empty if the move only improves the balance.
+	// The placement rule that is currently violated and that the move would satisfy: "zones",
+	// "anti-affinity" or "affinity". Such a move is made even if it does not improve the balance.
+	// Empty if the move only improves the balance.
 	ViolatedRule string `protobuf:"bytes,10,opt,name=violated_rule,json=violatedRule,proto3" json:"violated_rule,omitempty"`
 	// Remedies for the problems that this message describes.
 	Hints         []*Hint `protobuf:"bytes,11,rep,name=hints,proto3" json:"hints,omitempty"`
@@ -2672,8 +2679,8 @@ type SimulateRequest struct {
 	Lose []string `protobuf:"bytes,1,rep,name=lose,proto3" json:"lose,omitempty"`
 	// The number of empty servers to add, at most 5000.
 	Add uint32 `protobuf:"varint,2,opt,name=add,proto3" json:"add,omitempty"`
-	// The name of the server that added servers are modeled on. Defaults to the first server that
-	// is not a witness.
+	// The name of an existing server to use as the template for the added servers. Defaults to the
+	// first server that is not a witness.
 	Like          string `protobuf:"bytes,3,opt,name=like,proto3" json:"like,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2740,7 +2747,7 @@ type SimulateResponse struct {
 	Waiting []*SimulateResponse_Problem `protobuf:"bytes,4,rep,name=waiting,proto3" json:"waiting,omitempty"`
 	// The unavailable volumes, followed by the degraded volumes.
 	Volumes []*SimulateResponse_Problem `protobuf:"bytes,5,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// The number of moves that rebalancing would then make, at most 500.
+	// The number of moves that rebalancing would make at the end of the simulation, at most 500.
 	Moves uint32 `protobuf:"varint,6,opt,name=moves,proto3" json:"moves,omitempty"`
 	// The amount of data that these moves would copy.
 	MovedBytes uint64 `protobuf:"varint,7,opt,name=moved_bytes,json=movedBytes,proto3" json:"moved_bytes,omitempty"`

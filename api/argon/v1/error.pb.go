@@ -40,7 +40,8 @@ const (
 	RemedyAction_REMEDY_ACTION_SHOW RemedyAction = 4
 	// Read the documentation of the kind.
 	RemedyAction_REMEDY_ACTION_READ_HELP RemedyAction = 5
-	// Create an object of the kind. The argument "range" asks for a network with an address range.
+	// Create an object of the kind in Remedy.kind. If Remedy.argument is "range", the object to
+	// create is a network with an address range.
 	RemedyAction_REMEDY_ACTION_CREATE RemedyAction = 6
 	// Create an app or a machine from an app image.
 	RemedyAction_REMEDY_ACTION_RUN_APP_IMAGE RemedyAction = 7
@@ -291,7 +292,8 @@ const (
 	ErrorReason_ERROR_REASON_CONFLICT ErrorReason = 6
 	// aborted: the operation started but did not finish.
 	ErrorReason_ERROR_REASON_INTERRUPTED ErrorReason = 7
-	// The reasons in this group are failed_precondition: the same request may succeed later.
+	// This reason and the others in its group have the status code failed_precondition, which means
+	// that the same request may succeed later.
 	//
 	// The server is not a member of a cluster.
 	ErrorReason_ERROR_REASON_NO_CLUSTER ErrorReason = 10

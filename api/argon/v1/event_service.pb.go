@@ -33,7 +33,7 @@ type ListEventsRequest struct {
 	Kind  string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name  string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Until *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=until,proto3" json:"until,omitempty"`
-	// Return only events that this server observed or that are about it.
+	// Return only events that were reported by the named server or that are about that server.
 	Server string `protobuf:"bytes,6,opt,name=server,proto3" json:"server,omitempty"`
 	// The next_page_token of the previous page. All other fields must be unchanged. Pages go back in
 	// time.
@@ -180,7 +180,7 @@ type WatchEventsRequest struct {
 	Backlog uint32 `protobuf:"varint,1,opt,name=backlog,proto3" json:"backlog,omitempty"`
 	Kind    string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name    string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	// Return only events that this server observed or that are about it.
+	// Return only events that were reported by the named server or that are about that server.
 	Server string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
 	// Resume after the response that had this cursor. A cursor is valid on any server. It cannot be
 	// combined with backlog.

@@ -191,8 +191,8 @@ type FirewallRuleSpec struct {
 	// Match traffic that the network's machines send. By default, the rule matches traffic that they
 	// receive.
 	Egress bool `protobuf:"varint,4,opt,name=egress,proto3" json:"egress,omitempty"`
-	// The sources and destinations. An empty list matches any peer. The side that is inside the network
-	// must consist of machines.
+	// The sources and destinations. An empty list matches any peer. The sources of an egress rule,
+	// and the destinations of an ingress rule, must be machines in the network.
 	From []*FirewallPeer `protobuf:"bytes,5,rep,name=from,proto3" json:"from,omitempty"`
 	To   []*FirewallPeer `protobuf:"bytes,6,rep,name=to,proto3" json:"to,omitempty"`
 	// If unspecified, the rule matches all protocols, or TCP and UDP if it has ports.

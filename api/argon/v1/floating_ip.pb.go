@@ -80,8 +80,9 @@ func (x *FloatingIP) GetSpec() *FloatingIPSpec {
 // FloatingIPSpec is the desired configuration of a floating IP.
 type FloatingIPSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The bridged network that the address belongs to. The machine's server answers for the address on
-	// that network. Empty for an address that is announced in another way.
+	// The bridged network that the address belongs to. The server that runs the target machine
+	// answers ARP and neighbor discovery for the address on that network. Empty for an address that
+	// is announced in another way.
 	NetworkId string `protobuf:"bytes,1,opt,name=network_id,json=networkId,proto3" json:"network_id,omitempty"`
 	// The addresses, such as "192.0.2.50": one IPv4 address, one IPv6 address, or both.
 	Ips           []string          `protobuf:"bytes,2,rep,name=ips,proto3" json:"ips,omitempty"`

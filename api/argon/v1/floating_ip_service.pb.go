@@ -29,10 +29,12 @@ type FloatingIPView struct {
 	// The names of the floating IP's network and target machine.
 	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
 	Machine string `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
-	// The name of the server that answers for the floating IP. If it is empty, problem has the reason.
+	// The name of the server that currently accepts traffic for the floating IP. If it is empty, the
+	// problem field gives the reason.
 	Server  string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
 	Problem string `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
-	// The names of the servers that could not answer for the floating IP if the machine ran there.
+	// The names of the servers on which the floating IP would not work if its target machine ran
+	// there.
 	UnavailableServers []string `protobuf:"bytes,6,rep,name=unavailable_servers,json=unavailableServers,proto3" json:"unavailable_servers,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache

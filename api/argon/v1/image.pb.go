@@ -221,7 +221,8 @@ type ImageCopy struct {
 	// Rebalancing is moving this copy to another server. The copy is removed once enough other copies
 	// exist.
 	Moving bool `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
-	// When the copy was requested as the replacement for a moving copy.
+	// If this copy replaces one that rebalancing is moving off another server, the time at which this
+	// copy was requested.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -986,7 +986,8 @@ type MachineState int32
 
 const (
 	MachineState_MACHINE_STATE_UNSPECIFIED MachineState = 0
-	// The machine should run, but no server fits or its server has not started it yet.
+	// The machine should run, but either no server can host it or its assigned server has not started
+	// it yet.
 	MachineState_MACHINE_STATE_PENDING  MachineState = 1
 	MachineState_MACHINE_STATE_STARTING MachineState = 2
 	MachineState_MACHINE_STATE_RUNNING  MachineState = 3
@@ -1178,8 +1179,9 @@ type InstanceOf struct {
 	Revision uint32 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The server that the instance is bound to. Empty allows any server.
 	ServerId string `protobuf:"bytes,5,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	// For a task of a job: the job run that the task belongs to, and how many times the task was
-	// started in that run. If run is 0, the instance is not a task and is restarted whenever it exits.
+	// These fields apply to a task of a job. They are the number of the job run that the task belongs
+	// to, and how many times the task was started in that run. If the run field is 0, the instance is
+	// not a task and is restarted whenever it exits.
 	Run      uint32 `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
 	Attempts uint32 `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// The result of the task's last attempt. Unset if none has ended.
@@ -1380,11 +1382,12 @@ type MachineSpec struct {
 	Affinity string `protobuf:"bytes,18,opt,name=affinity,proto3" json:"affinity,omitempty"`
 	// The virtual hardware. If unset, the guest gets paravirtual devices.
 	Model *Model `protobuf:"bytes,19,opt,name=model,proto3" json:"model,omitempty"`
-	// The hot-plug limits, which take effect at the next start. 0 means the amount that the machine
-	// starts with.
+	// The maximum vCPU count and memory size that hot-plugging can reach. Changes take effect at the
+	// next start. 0 means the amount that the machine starts with.
 	MaxCpus        uint32 `protobuf:"varint,20,opt,name=max_cpus,json=maxCpus,proto3" json:"max_cpus,omitempty"`
 	MaxMemoryBytes uint64 `protobuf:"varint,21,opt,name=max_memory_bytes,json=maxMemoryBytes,proto3" json:"max_memory_bytes,omitempty"`
-	// The http or tftp URL to boot from on a network whose addresses Argon assigns.
+	// The HTTP or TFTP URL for network boot. It applies in networks in which Argon assigns the IP
+	// addresses.
 	BootUrl       string `protobuf:"bytes,22,opt,name=boot_url,json=bootUrl,proto3" json:"boot_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1714,9 +1717,9 @@ func (x *Model) GetIothreads() Iothreads {
 type Container struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	ImageId string                 `protobuf:"bytes,1,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
-	// command is the executable and its arguments. arguments passes arguments to the image's
-	// entrypoint. For an app, "{instance}" in these and in the environment is replaced by the instance
-	// number.
+	// The command field holds the executable and its arguments. The arguments field holds arguments
+	// for the image's entrypoint. For an app, "{instance}" in either field and in the environment is
+	// replaced by the instance number.
 	Command   []string `protobuf:"bytes,2,rep,name=command,proto3" json:"command,omitempty"`
 	Arguments []string `protobuf:"bytes,3,rep,name=arguments,proto3" json:"arguments,omitempty"`
 	// NAME=VALUE.
@@ -1731,8 +1734,9 @@ type Container struct {
 	// The health check. If unset, the container is healthy as soon as it runs.
 	Health  *HealthCheck `protobuf:"bytes,9,opt,name=health,proto3" json:"health,omitempty"`
 	Secrets []*SecretRef `protobuf:"bytes,10,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// The signal to send when a secret in a file changes, such as SIGHUP. If empty, the instance is
-	// replaced, as it is when a secret in an environment variable changes.
+	// The signal, such as SIGHUP, to send when a secret that is mounted as a file changes. If it is
+	// empty, the instance is replaced instead. A change to a secret in an environment variable also
+	// replaces the instance.
 	ReloadSignal string `protobuf:"bytes,11,opt,name=reload_signal,json=reloadSignal,proto3" json:"reload_signal,omitempty"`
 	// Allocate a terminal that users can attach to (ExecInApp without a command).
 	Terminal bool `protobuf:"varint,12,opt,name=terminal,proto3" json:"terminal,omitempty"`
@@ -2325,8 +2329,8 @@ type CloudInit struct {
 	// The user data and network configuration, in cloud-init's formats. The API does not return them.
 	UserData      []byte `protobuf:"bytes,5,opt,name=user_data,json=userData,proto3" json:"user_data,omitempty"`
 	NetworkConfig []byte `protobuf:"bytes,6,opt,name=network_config,json=networkConfig,proto3" json:"network_config,omitempty"`
-	// The SHA-256 of user_data and network_config in hex, if they are stored under a separate key. Set
-	// by the catalog.
+	// The SHA-256 of user_data and network_config in hex, if those two fields are stored under their
+	// own catalog key instead of in this record. The catalog sets this field.
 	ContentId     string `protobuf:"bytes,7,opt,name=content_id,json=contentId,proto3" json:"content_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2595,8 +2599,9 @@ type Assignment struct {
 	ServerId string `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// Increases with each assignment, so that an agent can recognize a stale decision.
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The highest epoch ever allocated. It is set when a failed migration has used up an epoch above
-	// the current one.
+	// The highest assignment epoch ever allocated for this machine. A migration allocates a new epoch
+	// for its target, so this field is set when a failed migration leaves that epoch above the
+	// current one.
 	LastEpoch uint64 `protobuf:"varint,3,opt,name=last_epoch,json=lastEpoch,proto3" json:"last_epoch,omitempty"`
 	// A request to leave the server, if any.
 	Move *Move `protobuf:"bytes,4,opt,name=move,proto3" json:"move,omitempty"`
@@ -2716,9 +2721,9 @@ type Hardware struct {
 	MemoryBytes uint64                 `protobuf:"varint,2,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The guest has a cloud-init seed disk.
 	Seed bool `protobuf:"varint,3,opt,name=seed,proto3" json:"seed,omitempty"`
-	// The disks and NICs with their bus slots. A guest that continues from this guest's memory needs
-	// each device in the same slot. If disks is empty, the machine's disks and NICs occupy consecutive
-	// slots.
+	// The disks and NICs with their bus slots. The slots are recorded because a guest that is
+	// migrated or restored from this guest's memory needs each device in the same slot. If the disks
+	// field is empty, the machine's disks and NICs occupy consecutive slots.
 	Disks    []*Device `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	Networks []*Device `protobuf:"bytes,5,rep,name=networks,proto3" json:"networks,omitempty"`
 	// The feature level of the vCPUs. It is unspecified if the guest is emulated. If the level is
@@ -2733,8 +2738,9 @@ type Hardware struct {
 	FloppyDrive bool `protobuf:"varint,10,opt,name=floppy_drive,json=floppyDrive,proto3" json:"floppy_drive,omitempty"`
 	// The one-time boot device that the guest used (MachineRun.boot_once).
 	BootOnce BootFrom `protobuf:"varint,11,opt,name=boot_once,json=bootOnce,proto3,enum=argon.v1.BootFrom" json:"boot_once,omitempty"`
-	// The hot-plug limits, and the memory that the guest started with, which cannot be unplugged. 0
-	// means that the resource cannot be hot-plugged.
+	// The maximum vCPU count and memory size that hot-plugging can reach, and the memory that the
+	// guest started with, which cannot be unplugged. A maximum of 0 means that the resource cannot be
+	// hot-plugged.
 	MaxCpus         uint32 `protobuf:"varint,12,opt,name=max_cpus,json=maxCpus,proto3" json:"max_cpus,omitempty"`
 	MaxMemoryBytes  uint64 `protobuf:"varint,13,opt,name=max_memory_bytes,json=maxMemoryBytes,proto3" json:"max_memory_bytes,omitempty"`
 	BootMemoryBytes uint64 `protobuf:"varint,14,opt,name=boot_memory_bytes,json=bootMemoryBytes,proto3" json:"boot_memory_bytes,omitempty"`
@@ -2929,8 +2935,8 @@ func (x *Device) GetSlot() uint32 {
 type Move struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	FromServerId string                 `protobuf:"bytes,1,opt,name=from_server_id,json=fromServerId,proto3" json:"from_server_id,omitempty"`
-	// The assignment epoch that the move ends. If the assignment has a later epoch, the machine has
-	// already moved.
+	// The epoch of the assignment that the machine is asked to leave. If the current assignment has a
+	// later epoch, the machine has already moved.
 	Epoch uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// The move is a requested restart, so the machine may start on the same server.
@@ -3007,8 +3013,9 @@ func (x *Move) GetPreemptedBy() string {
 }
 
 // Migration requests a live migration to another server. The source server owns the machine until
-// the handover, a single update of the record that switches the assignment to the target's server
-// and epoch and removes the Migration. Removing the Migration before the handover aborts it.
+// the handover. The handover is a single update of the machine's record, which sets the assignment
+// to the target's server and epoch and removes the Migration. Removing the Migration before the
+// handover aborts the migration.
 type Migration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A ULID, which is never reused.
@@ -3220,8 +3227,8 @@ type MigrationReport struct {
 	Resumed *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=resumed,proto3" json:"resumed,omitempty"`
 	// The migration was canceled on request.
 	Cancelled bool `protobuf:"varint,11,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
-	// The start time of the drain that was active on the source server when the migration ended. It
-	// identifies the drain during which the migration was attempted.
+	// If the source server was being drained when the migration ended, the start time of that drain.
+	// The time serves to identify the drain during which the migration was attempted.
 	DrainSince    *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=drain_since,json=drainSince,proto3" json:"drain_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -211,7 +211,8 @@ type CreateMachineRequest struct {
 	Spec *MachineSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The image to create a boot disk from.
 	Image string `protobuf:"bytes,3,opt,name=image,proto3" json:"image,omitempty"`
-	// The size and replica count of that disk. They default to the image's size and 2.
+	// The size and replica count of the new boot disk. The size defaults to that of the image, and
+	// the replica count to 2.
 	DiskBytes uint64 `protobuf:"varint,4,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
 	Replicas  uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// Do not start the machine.
@@ -221,8 +222,8 @@ type CreateMachineRequest struct {
 	Labels map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The volumes that spec.container mounts. Missing volumes are created.
 	Volumes []*AppVolume `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// The image to insert in the CD drive. If it is set together with disk_bytes and no image, the boot
-	// disk is created empty.
+	// The image to insert in the CD drive. If this field and disk_bytes are set but the image field
+	// is not, an empty boot disk is created.
 	Cd string `protobuf:"bytes,10,opt,name=cd,proto3" json:"cd,omitempty"`
 	// Like cd, for the floppy drive.
 	Floppy string `protobuf:"bytes,11,opt,name=floppy,proto3" json:"floppy,omitempty"`
@@ -949,8 +950,9 @@ type RemoveMachineRequest struct {
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
 	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The removal is refused with ERROR_REASON_WOULD_LOSE_DATA if it would destroy anything
-	// that is not listed here. ErrorDetail.losses has the entries.
+	// The data losses that the caller accepts. If the removal would destroy anything that is not
+	// listed here, it is refused with ERROR_REASON_WOULD_LOSE_DATA, and ErrorDetail.losses gives the
+	// entries to add.
 	AcceptedLosses []string `protobuf:"bytes,5,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
 	// Accept all losses without listing them. This does not override deletion protection.
 	AcceptLoss    bool `protobuf:"varint,6,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
@@ -1428,8 +1430,9 @@ type SetMachineRequest struct {
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
 	Revision int64 `protobuf:"varint,12,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The interfaces to add, and the names of the networks to leave ("user" for an interface that is in
-	// no network). An interface whose network is in both lists is kept and gets a new address.
+	// The interfaces to add, and the names of the networks to leave. The name "user" selects an
+	// interface that is in no network. If a request both joins and leaves a network, the interface in
+	// that network is kept and gets a new address.
 	JoinNetworks  []*NetworkInterface `protobuf:"bytes,13,rep,name=join_networks,json=joinNetworks,proto3" json:"join_networks,omitempty"`
 	LeaveNetworks []string            `protobuf:"bytes,14,rep,name=leave_networks,json=leaveNetworks,proto3" json:"leave_networks,omitempty"`
 	// Like unpublish, for UDP ports.
@@ -1446,8 +1449,9 @@ type SetMachineRequest struct {
 	Replicas uint32 `protobuf:"varint,30,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// See Meta.deletion_protection. If unset, the protection is unchanged.
 	DeletionProtection *bool `protobuf:"varint,20,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
-	// Empty volumes to create and attach, after those in attach. If the request fails, none is
-	// created. Like attached volumes, they are kept when the machine is removed.
+	// Empty volumes to create and attach. They are attached after the volumes in the attach field. If
+	// the request fails, none is created. Like other attached volumes, they are kept when the machine
+	// is removed.
 	CreateDisks   []*NewDisk `protobuf:"bytes,31,rep,name=create_disks,json=createDisks,proto3" json:"create_disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2527,8 +2531,8 @@ type ConsoleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Data  []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	// In the first message of a reconnect: the last output that the client received. The stream resumes
-	// after it if it is still buffered.
+	// Set only in the first message after a reconnect, to the last output that the client received.
+	// If the server still has that output in its buffer, the stream resumes after it.
 	Shown         []byte `protobuf:"bytes,3,opt,name=shown,proto3" json:"shown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -32,8 +32,8 @@ type NetworkView struct {
 	// The names of the servers that have no bridge for the network and therefore run none of its
 	// machines.
 	UnavailableServers []string `protobuf:"bytes,3,rep,name=unavailable_servers,json=unavailableServers,proto3" json:"unavailable_servers,omitempty"`
-	// Why the network is unavailable: one line, with the server's name, for each server in
-	// unavailable_servers that reports a reason.
+	// The reasons why the network is unavailable on the servers in unavailable_servers. Each server
+	// that reports a reason has one line, which includes the server's name.
 	Problems []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Security risks of the network's configuration, one line each.
 	Warnings      []string `protobuf:"bytes,70,rep,name=warnings,proto3" json:"warnings,omitempty"`

@@ -102,9 +102,10 @@ type Audience int32
 
 const (
 	Audience_AUDIENCE_UNSPECIFIED Audience = 0
-	// The admin socket, client certificates, and servers that forward their calls.
+	// Users may call the RPC: through the admin socket, with a client certificate, or through a
+	// server that forwards their call.
 	Audience_AUDIENCE_USERS Audience = 1
-	// Only the admin socket of the server that answers.
+	// The RPC may be called only through the admin socket of the server that handles it.
 	Audience_AUDIENCE_ADMIN_SOCKET Audience = 2
 	// Only servers of the cluster, on their own behalf.
 	Audience_AUDIENCE_SERVERS Audience = 3
@@ -223,8 +224,8 @@ type Permission struct {
 	// The access that a confined (non-voting) server has, on its own behalf or when it forwards a call.
 	// If unset, confined servers are denied.
 	Confined ConfinedAccess `protobuf:"varint,4,opt,name=confined,proto3,enum=argon.v1.ConfinedAccess" json:"confined,omitempty"`
-	// The string field of the (first) request message that identifies the object.
-	// Required with CONFINED_ACCESS_ASSIGNED.
+	// Names the string field of the request that identifies the object. For a streaming call, the
+	// field is in the first request message. Required with CONFINED_ACCESS_ASSIGNED.
 	//
 	// Types that are valid to be assigned to Object:
 	//

@@ -143,8 +143,8 @@ type ApplyStep struct {
 	Changes []*FieldChange `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The revision of the resource that was compared. 0 if the step creates the resource.
 	Revision int64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The step refers to machines or app instances. It runs after the other steps, and fails if
-	// an instance that it names does not exist yet.
+	// The step refers to machines or app instances, so it runs after the other steps. It fails if an
+	// instance that it names does not exist yet.
 	Deferred bool `protobuf:"varint,6,opt,name=deferred,proto3" json:"deferred,omitempty"`
 	// The image that the step needs. Absent if it needs none.
 	Image *StepImage `protobuf:"bytes,7,opt,name=image,proto3" json:"image,omitempty"`
@@ -310,8 +310,9 @@ type StepImage struct {
 	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
 	// The format to pass to ImportImage. Empty for a disk image.
 	Format string `protobuf:"bytes,2,opt,name=format,proto3" json:"format,omitempty"`
-	// The name of the image in the cluster. Empty in a plan if no image has that source: import
-	// the image, and set its name here before calling Apply.
+	// The name of the image in the cluster. PlanApply leaves it empty if no image has been imported
+	// from that source. The client must then import the image and set its name here before calling
+	// Apply.
 	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -703,8 +704,9 @@ type PruneRequest struct {
 	Revision int64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Remove the workload even if it is running.
 	Force bool `protobuf:"varint,6,opt,name=force,proto3" json:"force,omitempty"`
-	// The removal fails with ERROR_REASON_WOULD_LOSE_DATA if it would destroy snapshots,
-	// checkpoints or keys that are not listed here. ErrorDetail.losses has the entries.
+	// The data losses that the caller accepts. If the removal would destroy snapshots, checkpoints or
+	// keys that are not listed here, it fails with ERROR_REASON_WOULD_LOSE_DATA, and
+	// ErrorDetail.losses gives the entries to add.
 	AcceptedLosses []string `protobuf:"bytes,7,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

@@ -410,8 +410,8 @@ func (*RemoveSecretResponse) Descriptor() ([]byte, []int) {
 
 type RotateSecretKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When resuming an interrupted call: the from value of an earlier response. If that key has already
-	// been replaced, no new rotation starts.
+	// The ID of the key being replaced, as returned in an earlier response. Set it only to resume an
+	// interrupted call. If that key has already been replaced, no new rotation starts.
 	From          string `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

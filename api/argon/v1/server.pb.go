@@ -339,8 +339,9 @@ type Server struct {
 	// The serial number of the certificate that the server joined with, which is used to reject a
 	// removed server. Renewed certificates refer to it.
 	CertificateSerial string `protobuf:"bytes,15,opt,name=certificate_serial,json=certificateSerial,proto3" json:"certificate_serial,omitempty"`
-	// One-line descriptions of the host's guest isolation. containment is how guests are terminated and
-	// their resources limited, and confinement is the user that they run as.
+	// One-line descriptions of how the host isolates guests. The containment field says how guests
+	// are terminated and how their resources are limited. The confinement field says which Unix user
+	// they run as.
 	Containment string `protobuf:"bytes,16,opt,name=containment,proto3" json:"containment,omitempty"`
 	Confinement string `protobuf:"bytes,17,opt,name=confinement,proto3" json:"confinement,omitempty"`
 	// If unset, the server accepts machines and replicas normally.
@@ -367,8 +368,8 @@ type Server struct {
 	Encryption *Encryption `protobuf:"bytes,31,opt,name=encryption,proto3" json:"encryption,omitempty"`
 	// The host NICs that Argon can create bridges for (Bridged.nic).
 	Nics []*HostNic `protobuf:"bytes,34,rep,name=nics,proto3" json:"nics,omitempty"`
-	// The address of the data port on a dedicated link. Other servers use the main address if this is
-	// empty or does not respond.
+	// An address on a dedicated link at which other servers reach this server's data port. They use
+	// the main address instead if this field is empty or the address does not respond.
 	DataAddress string `protobuf:"bytes,36,opt,name=data_address,json=dataAddress,proto3" json:"data_address,omitempty"`
 	// All addresses of the host that other hosts may reach, with prefix lengths, such as
 	// "192.0.2.11/24". The cluster does not assign these addresses to anything else.
@@ -381,7 +382,8 @@ type Server struct {
 	// certificate. Each CA is identified by a prefix of the hex SHA-256 of its PEM certificate.
 	TrustedCas []string `protobuf:"bytes,52,rep,name=trusted_cas,json=trustedCas,proto3" json:"trusted_cas,omitempty"`
 	IssuingCa  string   `protobuf:"bytes,53,opt,name=issuing_ca,json=issuingCa,proto3" json:"issuing_ca,omitempty"`
-	// The highest level that the server's CPUs support, and their model name.
+	// The highest x86-64 microarchitecture level that the server's CPUs support, and the CPU model
+	// name.
 	CpuLevel CpuLevel `protobuf:"varint,54,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	CpuName  string   `protobuf:"bytes,55,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
 	// The roles that an operator has given the server. The list is explicit: an empty list grants
@@ -1083,7 +1085,8 @@ type Drain struct {
 	// The server is stopping or its host is shutting down. The server sets this itself, and lifts the
 	// drain when it starts again.
 	Leaving bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	// The operator accepts the risks of a shutdown that would remain however long the drain waits.
+	// The operator accepts that powering off the server will lose quorum or make data unavailable.
+	// The drain still waits for risks that are only temporary.
 	AllowDowntime bool `protobuf:"varint,5,opt,name=allow_downtime,json=allowDowntime,proto3" json:"allow_downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

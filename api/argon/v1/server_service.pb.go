@@ -32,8 +32,9 @@ type AddDiskRequest struct {
 	Class string `protobuf:"bytes,3,opt,name=class,proto3" json:"class,omitempty"`
 	// Only inspect and validate the path.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Set by the server that forwards the request, which updates the volume records itself.
-	// Clients must leave it unset.
+	// Asks the server only to attach the disk, without updating volume records. A server that
+	// forwards the request sets this field, because it updates those records itself. Clients must
+	// leave it unset.
 	AttachOnly    bool `protobuf:"varint,5,opt,name=attach_only,json=attachOnly,proto3" json:"attach_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -699,7 +700,7 @@ type DiagnoseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If empty, the called server.
 	Server string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
-	// Also include the whole cluster's records, as that server knows them.
+	// Also include the records of the whole cluster, as seen by the server that is being diagnosed.
 	Records       bool `protobuf:"varint,2,opt,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1072,7 +1073,8 @@ type ReadLogRequest struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// Keep streaming new lines.
 	Follow bool `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"`
-	// Resume after the response that had this cursor. lines and since are then not allowed.
+	// Resume after the response that had this cursor. A cursor cannot be combined with the lines or
+	// since fields.
 	Cursor        string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1146,8 +1148,8 @@ func (x *ReadLogRequest) GetCursor() string {
 type ReadLogResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Lines []string               `protobuf:"bytes,1,rep,name=lines,proto3" json:"lines,omitempty"`
-	// An opaque position in the log, after these lines. With follow, the first response has a cursor
-	// and no lines.
+	// An opaque position in the log, just after the lines in this response. If the request's follow
+	// field is set, the first response has a cursor and no lines.
 	Cursor        string `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

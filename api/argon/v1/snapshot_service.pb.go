@@ -166,7 +166,8 @@ func (x *CreateSnapshotRequest) GetLabels() map[string]string {
 type CreateSnapshotResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Snapshots []*SnapshotView        `protobuf:"bytes,1,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// For example, that the guest's freeze ended before the snapshot was taken.
+	// Warnings about the snapshot, for example that the guest's file systems were thawed before it
+	// was taken.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -436,8 +436,8 @@ type Volume struct {
 	Generation uint64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The volume is being deleted and cannot be attached.
 	Removing bool `protobuf:"varint,11,opt,name=removing,proto3" json:"removing,omitempty"`
-	// A generation such that all writes of earlier generations are durable on every in-sync replica. 0
-	// means that no such generation is known.
+	// All writes from generations before this one are durable on every in-sync replica. 0 means that
+	// no such generation is known.
 	EqualBefore uint64 `protobuf:"varint,12,opt,name=equal_before,json=equalBefore,proto3" json:"equal_before,omitempty"`
 	// The snapshots, oldest first.
 	Snapshots      []*Snapshot `protobuf:"bytes,13,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
@@ -453,8 +453,8 @@ type Volume struct {
 	// The checkpoint whose memory the volume holds. Such a volume cannot be attached for any other
 	// purpose. Empty for an ordinary volume.
 	CheckpointId string `protobuf:"bytes,19,opt,name=checkpoint_id,json=checkpointId,proto3" json:"checkpoint_id,omitempty"`
-	// The machine that the volume was created with and is removed with. Empty if it was created
-	// separately.
+	// The machine that was created together with this volume. Removing that machine also removes the
+	// volume. Empty if the volume was created separately.
 	OwnerMachineId string `protobuf:"bytes,20,opt,name=owner_machine_id,json=ownerMachineId,proto3" json:"owner_machine_id,omitempty"`
 	// The storage engine. Unset means mirror.
 	Store  VolumeStore `protobuf:"varint,21,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
@@ -465,8 +465,8 @@ type Volume struct {
 	FloppyBytes uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
 	// Placement constraints. If unset, there are none.
 	Storage *Storage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
-	// The daemon run that is importing data into the volume. The controller removes the volume if that
-	// daemon exits before the import finishes.
+	// Identifies the daemon process that is importing data into the volume. The controller removes
+	// the volume if that process exits before the import finishes.
 	TemporaryFor  *DaemonRun `protobuf:"bytes,25,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -745,7 +745,8 @@ type Replica struct {
 	Id       uint32       `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	ServerId string       `protobuf:"bytes,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	State    ReplicaState `protobuf:"varint,3,opt,name=state,proto3,enum=argon.v1.ReplicaState" json:"state,omitempty"`
-	// The incarnation that the in-sync set agreed on (invariant I7).
+	// The incarnation that the replica agreed on with the primary. The replica's acknowledgements
+	// count only while it has this incarnation (invariant I7 in docs/internals/replication.md).
 	Incarnation uint64 `protobuf:"varint,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// When the replica entered its state.
 	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
@@ -754,9 +755,9 @@ type Replica struct {
 	// For an out-of-sync replica: the value of Volume.equal_before when the replica left the in-sync
 	// set. Only data written since that generation can differ. 0 means that any data can differ.
 	EqualBefore uint64 `protobuf:"varint,7,opt,name=equal_before,json=equalBefore,proto3" json:"equal_before,omitempty"`
-	// The progress of an interrupted resync. copied_to is the byte offset that the resync reached.
-	// Below that offset, only data written since generation copied_base can differ. 0 means that there
-	// is no resync to resume.
+	// The progress of an interrupted resync. copied_to is the byte offset that the resync reached, or
+	// 0 if there is no resync to resume. Below that offset, the replica can differ from the in-sync
+	// replicas only in data that was written since the generation in copied_base.
 	CopiedTo   uint64 `protobuf:"varint,8,opt,name=copied_to,json=copiedTo,proto3" json:"copied_to,omitempty"`
 	CopiedBase uint64 `protobuf:"varint,9,opt,name=copied_base,json=copiedBase,proto3" json:"copied_base,omitempty"`
 	// The replica reads unwritten blocks from the volume's base.
@@ -921,8 +922,9 @@ type Snapshot struct {
 	// volume needs it.
 	Removing    bool                `protobuf:"varint,11,opt,name=removing,proto3" json:"removing,omitempty"`
 	Consistency SnapshotConsistency `protobuf:"varint,12,opt,name=consistency,proto3,enum=argon.v1.SnapshotConsistency" json:"consistency,omitempty"`
-	// The daemon run that uses this temporary snapshot for a copy, an export or an import. The
-	// controller removes the snapshot if that daemon exits before the operation finishes.
+	// Identifies the daemon process that uses this temporary snapshot for a copy, an export or an
+	// import. The controller removes the snapshot if that process exits before the operation
+	// finishes.
 	TemporaryFor  *DaemonRun `protobuf:"bytes,13,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1179,8 +1181,8 @@ func (x *Base) GetFlattening() bool {
 // Scrub compares a volume's replicas in the background.
 type Scrub struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The numbers of scrubs requested and finished. A scrub is due while finished is less than
-	// requested.
+	// The number of scrubs requested and the number finished. A scrub is due while fewer have
+	// finished than were requested.
 	Requested uint64 `protobuf:"varint,1,opt,name=requested,proto3" json:"requested,omitempty"`
 	Finished  uint64 `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
 	// The results of the last finished scrub.
@@ -1272,11 +1274,13 @@ type Attachment struct {
 	// The machine that uses the volume. Empty for other uses.
 	MachineId string                 `protobuf:"bytes,2,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
 	Since     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
-	// A client is connected (`volume connect`, an export or an import). If this is unset and there is
-	// no machine, the volume is attached only for maintenance.
+	// A client is connected (`volume connect`, an export or an import). If this is unset and no
+	// machine uses the volume, the volume is attached only for background work, such as a resync or a
+	// scrub.
 	Connected bool `protobuf:"varint,4,opt,name=connected,proto3" json:"connected,omitempty"`
-	// The server that wants to attach the volume for a user while it is attached only for maintenance.
-	// Setting this field makes the current primary detach.
+	// The server that needs to attach the volume while the current primary has it attached only for
+	// background work, such as a resync or a scrub. Setting this field makes the current primary
+	// detach.
 	RequestedBy   string `protobuf:"bytes,5,opt,name=requested_by,json=requestedBy,proto3" json:"requested_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -208,7 +208,8 @@ type CreateVolumeRequest struct {
 	// The volume and snapshot to clone, as an alternative to image.
 	SnapshotVolume string `protobuf:"bytes,5,opt,name=snapshot_volume,json=snapshotVolume,proto3" json:"snapshot_volume,omitempty"`
 	Snapshot       string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Trust the file system in that image or snapshot; see TrustVolume.
+	// Allow servers to mount the file system that comes from the source image or snapshot; see
+	// TrustVolume.
 	Trust bool `protobuf:"varint,40,opt,name=trust,proto3" json:"trust,omitempty"`
 	// Unset means mirror. A local volume starts empty and has one replica.
 	Store VolumeStore `protobuf:"varint,7,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
@@ -723,8 +724,9 @@ type RemoveVolumeRequest struct {
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
 	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The removal is refused with ERROR_REASON_WOULD_LOSE_DATA if it would destroy anything
-	// that is not listed here. ErrorDetail.losses has the entries.
+	// The data losses that the caller accepts. If the removal would destroy anything that is not
+	// listed here, it is refused with ERROR_REASON_WOULD_LOSE_DATA, and ErrorDetail.losses gives the
+	// entries to add.
 	AcceptedLosses []string `protobuf:"bytes,3,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
 	// Accept all losses without listing them. This does not override deletion protection.
 	AcceptLoss    bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
@@ -1095,16 +1097,17 @@ func (x *ResizeVolumeRequest) GetRevision() int64 {
 type SetVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Labels to set, and keys of labels to remove. If either is given and storage is unset, the
-	// placement constraints are unchanged.
+	// Labels to set, and keys of labels to remove. A request that changes labels and leaves the
+	// storage field unset does not change the placement constraints.
 	Labels       map[string]string `protobuf:"bytes,20,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	RemoveLabels []string          `protobuf:"bytes,21,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
 	Storage      *Storage          `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
 	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The new replica count, 1 to 3. 0 leaves it unchanged. If it is given and storage is unset, the
-	// placement constraints are unchanged. To remove all constraints, send an empty Storage message.
+	// The new replica count, 1 to 3. 0 leaves it unchanged. A request that sets the count and leaves
+	// the storage field unset does not change the placement constraints. To remove all constraints,
+	// send an empty Storage message.
 	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// See Meta.deletion_protection. If unset, the protection is unchanged.
 	DeletionProtection *bool `protobuf:"varint,40,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`

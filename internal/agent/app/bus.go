@@ -17,8 +17,8 @@ import (
 
 // This file provides the extra services that only the bus app gets.
 
-// addBusServices mounts the Argon binary into the bus's container and adds the sockets through
-// which it serves all accounts.
+// addBusServices mounts the Argon binary into the bus's container, and adds the sockets through
+// which the bus serves the NATS accounts of all apps.
 func (s *Services) addBusServices(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
 	self, err := os.Executable()
 	if err != nil {

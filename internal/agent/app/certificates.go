@@ -20,7 +20,8 @@ import (
 const signTimeout = 3 * time.Second
 
 // renewCertificate replaces the certificate in an instance's directory, and returns the time of the
-// next renewal. A confined server does not have the app CA, so it asks a voter to sign.
+// next renewal. A confined server does not have the CA for app certificates, so it asks a voter to
+// sign.
 func (s *Services) renewCertificate(ctx context.Context, dir, instanceID string) (time.Time, error) {
 	if s.isConfined() {
 		return credential.RenewWith(dir, time.Now(), func(publicKey []byte) (credential.Signed, error) {

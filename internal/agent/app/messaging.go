@@ -17,7 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file decides which servers may carry which NATS accounts (docs/decisions/0069).
+// This file decides which servers may relay the messages of which NATS accounts
+// (docs/decisions/0069).
 
 // revalidatePause is the minimum interval between two checks of the NATS routes.
 const revalidatePause = time.Second

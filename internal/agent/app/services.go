@@ -36,7 +36,8 @@ type Options struct {
 	Peers   *peer.Clients
 	// Keys decrypts the seed of the app CA.
 	Keys *secret.Keys
-	// Etcd returns a client of the app etcd, and starts that etcd if necessary.
+	// Etcd returns a client of the etcd cluster that stores app data, and starts that cluster if
+	// necessary.
 	Etcd func(context.Context) (*clientv3.Client, error)
 	// PeerTLS and Pending secure the NATS routes between servers; see bus.MeshOptions.
 	PeerTLS func() *tls.Config

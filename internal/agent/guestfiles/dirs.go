@@ -37,8 +37,9 @@ func (d Dirs) Make(guestID string) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("create guest directory: %w", err)
 	}
-	// An interrupted start can leave the directory owned by the guest's user. Take it back, so that
-	// this user cannot rename the files that the daemon is about to write there.
+	// An interrupted start can leave the directory owned by the Unix user that the guest runs as.
+	// Make the daemon the owner again, so that the guest's user cannot rename the files that the
+	// daemon is about to write there.
 	if err := errors.Join(os.Lchown(dir, os.Geteuid(), os.Getegid()), os.Chmod(dir, 0o700)); err != nil {
 		return "", fmt.Errorf("reset owner and mode of guest directory: %w", err)
 	}

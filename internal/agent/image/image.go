@@ -25,8 +25,8 @@ const (
 	fetchToRun
 	// confirm marks the local copy as ready in the record.
 	confirm
-	// recheck looks on disk for a copy that the record lists as ready. The copy was either just
-	// imported or lost.
+	// recheck looks on disk for a copy that the record lists as ready but that the reconciler does
+	// not know of. Such a copy was either just imported or has been lost.
 	recheck
 	// keepImage adds the local copy back to the image record, from which it was dropped while this
 	// server was down.
@@ -40,17 +40,20 @@ func (s imageStep) String() string {
 
 // imageUse describes why this server needs an image.
 type imageUse struct {
-	// read is set if a local replica reads from the image. The image record lists such a copy.
+	// The read field is set if a replica on this server reads from the image. A copy that is needed
+	// for this reason is listed in the image's record.
 	read bool
-	// run is set if an app instance on this server runs the image, or last ran it here and may
-	// again. The record does not list such a copy, because an app may run on every server and
-	// thousands of servers cannot all write to one record.
+	// The run field is set if an app instance on this server uses the image, or last ran here and
+	// may start here again. A copy that is needed only for this reason is not listed in the image's
+	// record, because an app may run on every server and thousands of servers cannot all write to
+	// one record.
 	run bool
 }
 
-// nextForImage returns the next step for this server's copy of an image. here reports whether the
-// copy exists locally. image is nil if the image's record was deleted; the copy is then deleted
-// unless it is in use on this server. (A replica without a record, by contrast, is not deleted.)
+// nextForImage returns the next step for this server's copy of an image. The here parameter reports
+// whether the copy exists locally. The image parameter is nil if the image's record was deleted, in
+// which case the copy is deleted unless it is in use on this server. (A replica without a record,
+// by contrast, is not deleted.)
 func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, use imageUse) imageStep {
 	c := copyOn(image, serverID)
 	switch {
@@ -168,8 +171,8 @@ func (rc *Reconciler) fetchToRun(ctx context.Context, image *argonv1.Image, from
 }
 
 // reportFetch returns a callback that records fetch progress at most once per
-// reconcile.ProgressInterval, so that a user waiting for a machine based on the image can follow
-// it.
+// reconcile.ProgressInterval. The progress is shown to users who are waiting for a machine that
+// needs the image.
 func (rc *Reconciler) reportFetch(ctx context.Context, id string) func(copied, checked int64) {
 	last := rc.Now()
 	return func(copied, checked int64) {

@@ -11,11 +11,11 @@ import (
 
 // This file contains the pure decision functions for taking checkpoints and resuming from them.
 //
-// A checkpoint is taken from start to finish by a single run of one server's agent. A checkpoint
-// that an earlier run started is abandoned. A checkpoint becomes valid with the transaction that
-// marks it ready. For a suspend, that transaction also sets the machine to resume from the
-// checkpoint. The guest stays paused from the time its memory is saved and is killed only after the
-// commit, so exactly one of the guest and the saved memory is valid at any time.
+// One daemon process takes a checkpoint from start to finish. If the daemon restarts in between,
+// the checkpoint is abandoned. A checkpoint becomes valid with the transaction that marks it ready.
+// For a suspend, that transaction also sets the machine to resume from the checkpoint. The guest
+// stays paused from the time its memory is saved, and is killed only after the commit. At any time,
+// therefore, either the guest or the saved memory holds the machine's state, but never both.
 
 const (
 	cpRequested = argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED
@@ -37,8 +37,8 @@ func (s checkpointStep) String() string {
 	return [...]string{"none", "take", "abandon"}[s]
 }
 
-// nextForCheckpoint returns the next step for a checkpoint. begun is true if this run of the daemon
-// is taking it.
+// nextForCheckpoint returns the next step for a checkpoint. The begun parameter is true if the
+// current daemon process is taking the checkpoint.
 func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID string, seen machineSeen, begun, allowed bool) checkpointStep {
 	switch {
 	case begun && record.BeingTaken(c):
@@ -73,10 +73,10 @@ func nextForResume(m *argonv1.Machine, disks disksSeen) machineStep {
 	return noMachineStep
 }
 
-// supersededByCheckpoint reports whether the machine must resume from its saved memory instead of
-// from the guest g, which therefore must not be unpaused. That is the case if the guest was saved
-// for a suspend, or if its restore was interrupted. It is not the case for a guest that was fully
-// restored from the requested checkpoint, even if a stale view still shows the resume request.
+// supersededByCheckpoint reports whether the machine must resume from its saved memory, in which
+// case the guest g must not be unpaused. That is the case if the guest was saved for a suspend, or
+// if its restore was interrupted. It is not the case for a guest that was fully restored from the
+// requested checkpoint, even if the cached catalog view still shows the resume request.
 func supersededByCheckpoint(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetRun().GetResume() != nil && g.phase != guestPhase{restored, m.GetRun().GetResume().GetCheckpointId()}
 }
@@ -87,9 +87,10 @@ func leftPaused(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetAssignment().GetMigration() == nil && (g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Migrated || neverRan(g))
 }
 
-// beingSuspended reports whether any run of the daemon is saving the machine's memory for a
-// suspend. The guest may resume only after the record shows that the suspend failed, because a
-// commit of its success could still be in flight.
+// beingSuspended reports whether the catalog shows that the machine's memory is being saved for a
+// suspend, by this daemon process or an earlier one. The guest may resume only after the record
+// shows that the suspend failed, because a transaction that marks it as successful could still be
+// in flight.
 func beingSuspended(st *catalog.State, m *argonv1.Machine) bool {
 	if !record.ToSuspend(m) {
 		return false

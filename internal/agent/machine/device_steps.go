@@ -19,11 +19,11 @@ import (
 
 // This file hot-plugs and unplugs the disks and NICs of running guests.
 //
-// The record lists every device that a guest may have: a device is added to the record before it is
-// plugged in, and stays there until the guest has released it. The list does not change during a
-// migration or a checkpoint, which both depend on it and start only if the guest has exactly the
-// recorded devices. A volume is detached from this server only after the record shows that the
-// guest has released it.
+// The machine's record lists every device that could be present in the guest: a device is added to
+// the record before it is plugged in, and stays there until the guest has released it. Migrations
+// and checkpoints depend on this list. They start only if the guest has exactly the recorded
+// devices, and the list does not change while they run. A volume is detached from this server only
+// after the record shows that the guest has released it.
 
 // hotplug adds, removes and resizes the devices of running guests.
 type hotplug struct {
@@ -77,8 +77,8 @@ func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest
 	return nil
 }
 
-// changeDevices applies the pending device changes. removed reports whether the guest released
-// every device that it was asked to release.
+// changeDevices applies the pending device changes. Its boolean result reports whether the guest
+// released every device that it was asked to release.
 func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *guest) (removed bool, err error) {
 	m, err = hp.matchDevices(ctx, m, g)
 	if err != nil {
@@ -179,7 +179,8 @@ func (hp *hotplug) volumeName(id string) string {
 	return id
 }
 
-// matchDevices removes devices that the guest does not have from the machine's record.
+// matchDevices updates the machine's record by removing the devices that are not present in the
+// guest.
 func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *guest) (*argonv1.Machine, error) {
 	bounded, cancel := withHypervisorTimeout(ctx, hp.Tick)
 	defer cancel()

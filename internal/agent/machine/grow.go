@@ -63,8 +63,8 @@ func growDisk(ctx context.Context, g *guest, disk hypervisor.Disk, size uint64) 
 	return grower.GrowDisk(ctx, disk, int64(size))
 }
 
-// needsGrowth reports whether the previous results show that the guest sees the disk as smaller
-// than want, or that growing the disk failed.
+// needsGrowth reports whether a disk must be grown in the guest. That is the case if the previous
+// results show a size below the wanted size, or a failed attempt to grow the disk.
 func needsGrowth(previous []*argonv1.DiskSize, want *argonv1.DiskSize) bool {
 	return slices.ContainsFunc(previous, func(d *argonv1.DiskSize) bool {
 		return d.GetVolumeId() == want.GetVolumeId() && (d.GetSizeBytes() < want.GetSizeBytes() || d.GetError() != "")

@@ -55,8 +55,9 @@ func (mon *monitor) pollGuestAgent(ctx context.Context, g *guest) {
 	}
 }
 
-// guestPause describes a pause during which the guest's clock was stopped. The machine and since
-// fields are set only if the pause should be reported as an event; since is the start of the pause.
+// guestPause describes a pause during which the guest's clock was stopped. Its machine and since
+// fields, which name the machine and the start of the pause, are set only if the pause should be
+// reported as an event.
 type guestPause struct {
 	machine *argonv1.Machine
 	since   time.Time
@@ -84,7 +85,8 @@ func (g *guest) resume(ctx context.Context, after guestPause) error {
 // be slow to respond just after a resume.
 const clockTries = 10
 
-// setClock sets a guest's clock after a pause. No job waits for it.
+// setClock sets a guest's clock after a pause. It runs in the background, and no reconcile job
+// waits for it.
 func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.GuestAgent, after guestPause) {
 	var err error
 	for range clockTries {
@@ -100,8 +102,8 @@ func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Gu
 		}
 	}
 	if after.forDisk {
-		// A guest is resumed repeatedly while its disk is full. Treat that as a single pause and
-		// report it when it ends.
+		// While its disk is full, a guest is repeatedly resumed and pauses again. Treat the whole
+		// sequence as a single pause, and report it when it ends.
 		if err != nil && mon.pausedForDisk(ctx, g) {
 			return
 		}

@@ -48,7 +48,8 @@ type guestSeen struct {
 	// exited is set once the process has exited. poweredOff is set if the guest powered itself off.
 	exited, poweredOff bool
 	status             hypervisor.Status
-	// haltedAt is when the process was first seen halted, or zero if it is not halted.
+	// haltedAt is when the guest's process was first seen stopped by a signal, or zero if it is not
+	// stopped.
 	haltedAt     time.Time
 	acceleration hypervisor.Acceleration
 	// machineType is the hypervisor's machine type, or empty if it was not reported.
@@ -80,7 +81,8 @@ type stopSeen struct {
 
 // limitsSeen tracks the limits that were applied to a guest.
 type limitsSeen struct {
-	// set holds the limits last applied. unknown is set for an adopted guest.
+	// The set field holds the limits that were last applied. The unknown field is true if the guest
+	// was started by an earlier daemon process, so that its limits are not known.
 	set     hypervisor.Limits
 	unknown bool
 	// detail describes the limits that could not be applied.
@@ -89,15 +91,16 @@ type limitsSeen struct {
 
 // portsSeen tracks a guest's forwarded ports.
 type portsSeen struct {
-	// set holds the guest-side ports, sorted. unknown is set for an adopted guest.
+	// The set field holds the guest-side ports, sorted. The unknown field is true if the guest was
+	// started by an earlier daemon process, so that its ports are not known.
 	set     []string
 	unknown bool
 }
 
 // secretsSeen tracks the secrets that are mounted in a guest as files.
 type secretsSeen struct {
-	// notified lists the secret versions that the guest knows about. unknown is set for an adopted
-	// guest.
+	// notified lists the secret versions that the guest knows about. The unknown field is true if
+	// the guest was started by an earlier daemon process, so that those versions are not known.
 	notified string
 	unknown  bool
 }
@@ -107,8 +110,9 @@ type hardwareSeen struct {
 	// unplugPending is set if the guest was asked to release a device and has not done so.
 	unplugPending bool
 	// recheck is set if the devices must be reconciled again, because an unplug is pending, a
-	// change failed, or the guest was adopted. After a failure, after is the time of the next
-	// attempt and detail describes the error.
+	// change failed, or the guest was started by an earlier daemon process. If a change failed, the
+	// field named after holds the time of the next attempt, and the detail field describes the
+	// error.
 	recheck bool
 	after   time.Time
 	detail  string
@@ -273,12 +277,13 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	return noMachineStep
 }
 
-// haltTimeout is how long a guest's process may be seen halted before it is replaced. The process
-// has already been unresponsive for a second when it is first seen halted.
+// haltTimeout is how long a guest's process may stay halted (stopped by a signal) before the guest
+// is replaced. It counts from the time the halt is detected, when the process has already been
+// unresponsive for a second.
 const haltTimeout = 2 * time.Second
 
-// isHalted reports whether a guest has been halted for too long. There is no way to know whether it
-// would ever continue.
+// isHalted reports whether a guest's process has been stopped by a signal for at least haltTimeout.
+// A timeout is needed because there is no way to know whether the process will ever be continued.
 func (g *guestSeen) isHalted(now time.Time) bool {
 	return !g.haltedAt.IsZero() && now.Sub(g.haltedAt) >= haltTimeout
 }
@@ -324,10 +329,11 @@ func portsOf(m *argonv1.Machine) []string {
 	return slices.Compact(ports)
 }
 
-// nextForStop returns the next step for stopping a guest. It first requests a shutdown through the
-// guest agent or the power button. It then presses the button again, because an agent may accept
-// the request and do nothing. It kills the guest on a forced stop or after the stop timeout, even
-// if pressing the button keeps failing. A paused guest is resumed first so that it can shut down.
+// nextForStop returns the next step for stopping a guest. The first step requests a shutdown
+// through the guest agent or the power button. The second presses the power button, because a guest
+// agent may accept the request and do nothing. The guest is killed on a forced stop or after the
+// stop timeout, even if pressing the button keeps failing. A paused guest is resumed first so that
+// it can shut down.
 func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
 	gracePeriod := stopTimeout(m)
 	switch {

@@ -111,9 +111,10 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 }
 
 // recordStarting marks the machine as starting in the catalog, immediately before its guest is
-// started. This ensures that the record never shows a finished run as still running, and that a
-// machine that was moved or stopped in the meantime is not started. It also stores the result of
-// the hardware callback as the active hardware, and returns the machine with that hardware applied.
+// started. This ensures that the record does not still show the previous guest as running, and that
+// a machine that was moved or stopped in the meantime is not started. recordStarting also calls the
+// hardware callback, stores the result as the machine's active hardware, and returns the machine
+// with that hardware applied.
 func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {

@@ -91,9 +91,9 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	p.plan.Add(key, j)
 }
 
-// machineJob returns the job that executes a step, and the job's key. The Step field holds only a
-// suffix that distinguishes the job from others for the same step; the caller prepends the step
-// name and epoch.
+// machineJob returns the job that executes a step, and the job's key. The job's Step field is
+// incomplete: it holds only a suffix that distinguishes the job from others for the same step. The
+// caller prepends the step name and epoch.
 func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *guest, seen machineSeen) (key string, j reconcile.Job) {
 	rc, key := p.rc, "machine/"+id
 	switch step {
@@ -115,7 +115,8 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 	case resume:
 		j.Run = func(ctx context.Context) error { return rc.resume(ctx, m, g) }
 	case limit:
-		// A separate key keeps a failure from delaying the machine's other jobs.
+		// This job has its own key, so that the backoff after a failure does not delay the
+		// machine's other jobs.
 		key = "limits/" + id
 		j.Step = fmt.Sprint(limitsOf(m))
 		j.Run = func(ctx context.Context) error { return rc.limit(ctx, g, limitsOf(m)) }

@@ -178,7 +178,8 @@ func TestNextForMachine(t *testing.T) {
 	}
 }
 
-// A guest that ignores its power button returns to running when the stop is withdrawn.
+// If a guest ignores its power button and the stop request is then withdrawn, the machine is
+// reported as running again.
 func TestStopWithdrawnAfterIgnoredPowerButton(t *testing.T) {
 	g := runningGuest()
 	state := func(m *argonv1.Machine, at time.Time) argonv1.MachineState {
@@ -300,7 +301,7 @@ func TestStatusCountsStartsAndKeepsTheTime(t *testing.T) {
 	step(observation{state: stateStarting, reason: "disk"}, at(1), true, 0, at(0), "")
 	step(observation{state: stateRunning, acceleration: "tcg"}, at(2), true, 1, at(2), "machine-started")
 	step(observation{state: stateRunning, acceleration: "tcg"}, at(3), false, 1, at(2), "")
-	// A daemon that adopted the guest does not know its acceleration.
+	// A daemon that adopted a running guest does not know which acceleration the guest uses.
 	step(observation{state: stateRunning}, at(4), false, 1, at(2), "")
 	step(observation{state: statePaused, reason: "full"}, at(5), true, 1, at(5), "machine-paused")
 	step(observation{state: stateRunning}, at(6), true, 1, at(6), "machine-unpaused")

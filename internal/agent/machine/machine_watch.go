@@ -56,8 +56,8 @@ func (mon *monitor) watch(ctx context.Context, g *guest) {
 }
 
 // reap removes a guest whose process has exited. If the guest powered itself off, the machine's
-// desired state becomes stopped, because its user does not want it restarted. A guest that crashed
-// is restarted with increasing backoff.
+// desired state becomes stopped, because whoever shut it down does not want it restarted. A guest
+// that crashed is restarted with increasing backoff.
 func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed bool) error {
 	unrequested := reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch &&
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed

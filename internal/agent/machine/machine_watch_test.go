@@ -41,8 +41,8 @@ func TestStaleStatusIsIgnored(t *testing.T) {
 
 func (slowGuest) Resume(context.Context) error { return nil }
 
-// A guest that was halted during a handover and then resumes is no longer considered halted.
-// Otherwise it would be killed.
+// If a guest's process was reported as halted (stopped by a signal) during a migration handover,
+// resuming the guest clears that state. Otherwise the guest would be killed as halted.
 func TestResumeClearsHalt(t *testing.T) {
 	a, g := newReconciler(reconcile.Env{Log: agenttest.Logger(), Now: time.Now, Tick: time.Second}, Options{}), newGuest("m-1", nil, guestSeen{phase: guestPhase{is: handingOver}})
 	g.handle = slowGuest{beforeReply: func() {}}

@@ -39,13 +39,13 @@ func checkIncomingMigration(st *catalog.State, serverID, from, guestID string) e
 	return fmt.Errorf("guest %q is not expecting a migration from server %s", guestID, from)
 }
 
-// shouldResumeAfterMigration reports whether a guest that was paused, or released its disks, for a
-// migration should run again. The caller has checked that the record assigns the machine to this
-// guest, so no other guest can own the machine while this server holds its lease.
+// shouldResumeAfterMigration reports whether a guest should run again after a migration paused it
+// or detached its disks. The caller has checked that the record assigns the machine to this guest,
+// so no other guest can own the machine while this server holds its lease.
 //
-// A target guest resumes because the handover was committed. A source guest resumes once its
-// migration has been removed from the record, because the handover can then no longer commit. The
-// source guest resumes even if a newer migration has been requested since.
+// On the target server, the guest resumes because the handover was committed. On the source server,
+// the guest resumes once its migration has been removed from the record, because the handover can
+// then no longer commit. It resumes even if a newer migration has been requested since.
 func shouldResumeAfterMigration(m *argonv1.Machine, g guestSeen) bool {
 	switch mig := m.GetAssignment().GetMigration(); {
 	case g.phase.is == arriving:
@@ -80,9 +80,9 @@ func inTransit(g guestSeen) bool {
 	return g.phase.is == arriving || handsOver(g)
 }
 
-// handsOver reports whether a guest has released its disks for a migration. It is false if the
-// process is halted: such a guest cannot cancel the migration either, and is killed like any other
-// halted guest.
+// handsOver reports whether a guest has released its disks for a migration. It returns false if the
+// guest's process is halted (stopped by a signal). Such a guest can neither finish nor cancel the
+// migration, so it is killed like any other halted guest.
 func handsOver(g guestSeen) bool {
 	return g.phase.is == handingOver && g.status.State != hypervisor.Halted
 }
@@ -106,8 +106,8 @@ type migrationSeen struct {
 	guest *guestSeen
 	// sending is set if the current daemon process is sending the guest.
 	sending bool
-	// unattached is set if some of the machine's disks are not attached here yet, because it has
-	// just arrived.
+	// unattached is set if some of the machine's disks are not attached here yet, because the
+	// machine has only just migrated to this server.
 	unattached bool
 	// target is the name of the target server.
 	target      string

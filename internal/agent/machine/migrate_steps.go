@@ -98,8 +98,8 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 		return err
 	}
 	defer mg.table.update(func() { _ = mg.table.transition(g, sendEnded, "") })
-	// QEMU does not respond while it waits for the target to read the last of the state, so an
-	// abort must close the connection first.
+	// QEMU does not respond to commands while it waits for the target to read the guest's final
+	// state. An abort must therefore close the connection before it sends QEMU a command.
 	connCtx, closeConn := context.WithCancel(ctx)
 	defer closeConn()
 	conn, err := mg.transport.Open(connCtx, mig.GetToServerId(), GuestID(m.GetMeta().GetId(), mig.GetEpoch()))
@@ -125,7 +125,8 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 		return err
 	}
 	mg.table.update(func() { g.status.State = hypervisor.Migrated })
-	// The target answers for the floating IPs once it owns the machine.
+	// Withdraw the floating IPs from this server. The target server takes them over once it owns
+	// the machine.
 	if err := mg.networks.Release(m); err != nil {
 		return err
 	}
@@ -174,8 +175,8 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 	}
 }
 
-// stillCurrent reports whether the latest record, now, has the same assignment and migration as
-// decided, the record from which the step was chosen.
+// stillCurrent reports whether the machine's assignment and migration are unchanged. Its first
+// argument is the latest record, and its second is the record from which the step was chosen.
 func (mg *migrations) stillCurrent(now, decided *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
 		now.GetAssignment().GetMigration() != nil && now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
@@ -212,8 +213,8 @@ func (mg *migrations) abort(ctx context.Context, m *argonv1.Machine, g *guest, w
 	return nil
 }
 
-// stopSending cancels a guest's transfer so that it runs again. It refreshes the guest's status,
-// because the next migration may start before the next poll.
+// stopSending cancels a guest's outgoing transfer so that the guest runs again. It also refreshes
+// the guest's status, because the next migration may start before the next poll.
 func (mg *migrations) stopSending(ctx context.Context, g *guest) error {
 	if err := g.cancelTransfer(ctx); err != nil {
 		return err

@@ -26,9 +26,9 @@ func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
 // End unlocks the Reconciler.
 func (p *Pass) End() { p.rc.table.mu.Unlock() }
 
-// DesiredState returns the state that all reconcilers must use in this pass. It returns st itself
-// until ShutDown is called. After that, it returns a copy of st in which every machine must leave
-// this server.
+// DesiredState returns the catalog state that all reconcilers must use in this pass. Until ShutDown
+// is called, that is st itself. Afterwards, it is a copy of st in which every machine on this
+// server has been asked to move off it.
 func (p *Pass) DesiredState(st *catalog.State) *catalog.State {
 	if p.rc.table.leaving {
 		return withMachinesOrderedOff(st, p.rc.ServerID)
@@ -56,8 +56,9 @@ func (p *Pass) Plan(volumes VolumeStates, images ImageStates) {
 	p.planCheckpoints()
 }
 
-// currentGuests returns, for each machine with guests on this server, whether all of them belong to
-// the current assignment and may stay.
+// currentGuests returns a map with an entry for each machine that has guests on this server. The
+// value is true if all of those guests belong to the machine's current assignment and may keep
+// running.
 func (p *Pass) currentGuests() map[string]bool {
 	current := map[string]bool{}
 	for id, local := range p.rc.table.machines {

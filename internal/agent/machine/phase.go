@@ -10,8 +10,8 @@ import (
 type phase uint8
 
 const (
-	// steady means that no operation is in progress. The record alone decides whether the guest
-	// owns the machine.
+	// steady means that no operation is in progress. In this phase, only the machine's catalog
+	// record determines whether this guest is the one that should run.
 	steady phase = iota
 	// restored means that the guest was created from a checkpoint's memory. The catalog view may
 	// still show the resume request.
@@ -39,8 +39,9 @@ type phaseEvent uint8
 const (
 	// receiveBegan means that the guest is the target of a migration.
 	receiveBegan phaseEvent = iota
-	// restoreSettled ends the restored phase. It occurs when the catalog view no longer shows the
-	// resume request, or when the write that clears the request has an unknown outcome.
+	// restoreSettled ends the phase that follows a restore from a checkpoint. It occurs when the
+	// catalog view no longer shows the resume request, or when it is unknown whether the write that
+	// clears the request succeeded.
 	restoreSettled
 	// guestResumed means that the guest was resumed after a migration paused it.
 	guestResumed
@@ -64,9 +65,9 @@ func (e phaseEvent) String() string {
 // transitions maps a phase and an event to the next phase. Combinations that are not listed are
 // invalid.
 //
-// Saving and sending both hold the guest's device lock (lockDevices), so they never overlap. A
-// guest may be resumed before the sending job learns that the migration was aborted. It stays in
-// the sending phase until that job finishes.
+// The saving and sending phases never overlap, because both hold the guest's device lock
+// (lockDevices). A guest can be resumed before the job that sends its memory learns that the
+// migration was aborted. The guest then stays in the sending phase until that job finishes.
 var transitions = map[phase]map[phaseEvent]phase{
 	steady:      {receiveBegan: arriving, guestResumed: steady, saveBegan: saving, sendBegan: sending, sendEnded: steady, migrationAborted: steady},
 	restored:    {restoreSettled: steady, migrationAborted: restored},
@@ -79,14 +80,15 @@ var transitions = map[phase]map[phaseEvent]phase{
 // guestPhase is a guest's phase together with the operation that it refers to.
 type guestPhase struct {
 	is phase
-	// of is the ID of the checkpoint that the guest was restored from, or of its current or most
-	// recent outgoing migration. It distinguishes that migration from a later one.
+	// The field named of holds the ID of the checkpoint that the guest was restored from, or the ID
+	// of the guest's current or most recent outgoing migration. The ID distinguishes that migration
+	// from a later one.
 	of string
 }
 
-// after returns the phase that follows event e, or an error if e is invalid in this phase. The of
-// argument is the checkpoint or migration ID for the new phase; if it is empty, the previous ID is
-// kept.
+// after returns the phase that follows event e, or an error if e is invalid in this phase. The
+// second argument is the checkpoint or migration ID for the new phase. If it is empty, the previous
+// ID is kept.
 func (p guestPhase) after(e phaseEvent, of string) (guestPhase, error) {
 	next, ok := transitions[p.is][e]
 	if !ok {
@@ -113,9 +115,9 @@ func (t *guestTable) transition(g *guest, e phaseEvent, of string) error {
 	return nil
 }
 
-// enter performs a transition on behalf of a job. A canceled job changes nothing, because other
-// jobs may have started since. If with is not nil, it is called under the same lock after the
-// transition.
+// enter performs a phase transition on behalf of a job. It changes nothing if the job was canceled,
+// because other jobs may have started since. The last argument is an optional callback, which runs
+// after the transition and under the same lock.
 func (t *guestTable) enter(ctx context.Context, g *guest, e phaseEvent, of string, with func()) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -51,8 +51,8 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
 		})
 	}
-	// This must come last. Once the result is set, the job is no longer planned and its context is
-	// canceled.
+	// Storing the probe's result must be the job's last action. Once the result is set, the job is
+	// no longer planned, so its context is canceled.
 	rc.table.mu.Lock()
 	rc.table.probe = &probe
 	rc.table.mu.Unlock()
@@ -88,7 +88,8 @@ func (rc *Reconciler) probed() (hypervisor.Probe, error) {
 	return rc.probedLocked(rc.jobs.LastError("probe"))
 }
 
-// probedLocked is probed for callers that hold mu. failure is the error of the last probe job.
+// probedLocked is like the probed method, for callers that hold mu. The failure argument is the
+// error of the last probe job.
 func (rc *Reconciler) probedLocked(failure error) (hypervisor.Probe, error) {
 	if rc.table.probe != nil {
 		return *rc.table.probe, nil

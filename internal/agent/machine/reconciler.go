@@ -14,10 +14,11 @@ import (
 const (
 	// defaultStopTimeout is how long a guest has to power itself down.
 	defaultStopTimeout = 60 * time.Second
-	// longRun is how long a guest must run before its crash count is reset.
+	// longRun is how long a guest must run before its machine's count of consecutive crashes is
+	// reset.
 	longRun = time.Minute
 	// diskWaitGrace is how long a guest's disk may be blocked before its machine is reported as
-	// paused. A failed replica is detected within this time.
+	// paused. It is long enough for a failed replica to be detected.
 	diskWaitGrace = 2 * time.Second
 	// resumeInterval is how often a guest that is paused by a full disk is resumed.
 	resumeInterval = 10 * time.Second
@@ -126,8 +127,9 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 }
 
 // Awaits returns nil if the given guest on this server expects a migration from the given server,
-// and an error otherwise. The source's view may be ahead of this server's, so Awaits syncs with the
-// catalog, bounded by ctx, before it refuses.
+// and an error otherwise. The source server may have seen the migration in the catalog before this
+// server has. Before it returns an error, Awaits therefore waits for the local catalog view to
+// catch up, or for ctx to end.
 func (rc *Reconciler) Awaits(ctx context.Context, fromServerID, guestID string) error {
 	if checkIncomingMigration(rc.View.State(), rc.ServerID, fromServerID, guestID) == nil {
 		return nil

@@ -15,8 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
-// A job completes its write and emits its event even if it is canceled, because the view may show
-// the write before the response arrives.
+// A job completes its catalog write and emits its event even if it is canceled. This matters
+// because the write can appear in the catalog view, and cause the job to be canceled, before the
+// write's response arrives.
 func TestWriteCompletesAfterJobCanceled(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()

@@ -53,8 +53,9 @@ func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *ar
 	})
 }
 
-// withMemory calls use with a reader for a checkpoint's memory. Progress is reported in the
-// machine's status, where the what argument names the activity, such as "checked" or "read".
+// withMemory passes a reader for a checkpoint's memory to the given callback. It reports the
+// progress in the machine's status. The string argument names the activity in that report, such as
+// "checked" or "read".
 func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, what string, use func(io.Reader) error) error {
 	conn, err := cp.connectMemory(ctx, c)
 	if err != nil {
@@ -136,8 +137,8 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 	}
 }
 
-// stillCurrent reports whether the latest record, now, has the same assignment and resume request
-// as m.
+// stillCurrent reports whether the machine's assignment and resume request are unchanged. Its first
+// argument is the latest record, and m is the earlier one.
 func (cp *checkpoints) stillCurrent(now, m *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() && record.ToRun(now) &&
 		now.GetRun().GetResume() != nil && now.GetRun().GetResume().GetCheckpointId() == m.GetRun().GetResume().GetCheckpointId()

@@ -12,9 +12,9 @@ import (
 // kernel use a full CPU during their first seconds.
 const BootTime = 2 * time.Second
 
-// admitStarts returns the waiting machines that may start now, oldest first, so that at most limit
-// guests start within BootTime. begun holds the last start times of the other machines. A limit of
-// zero means no limit.
+// admitStarts returns the waiting machines that may start now, oldest first. The limit argument is
+// the maximum number of guests that may start within BootTime, or zero for no limit. The begun
+// argument holds the last start times of the machines that are not waiting.
 func admitStarts(waiting []string, begun []time.Time, limit int, now time.Time) []string {
 	waiting = slices.Sorted(slices.Values(waiting)) // IDs sort in creation order.
 	if limit == 0 {

@@ -46,8 +46,9 @@ type observation struct {
 }
 
 // observe returns the state of a machine that is assigned to this server. ok is false while the
-// state is unknown: a guest was found but not adopted yet, or this server may not start workloads
-// and another server may have taken over.
+// state is unknown, which happens in two cases. Either the daemon has found a guest but has not
+// connected to it yet, or this server is not allowed to start workloads and another server might
+// have taken the machine over.
 func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool) (o observation, ok bool) {
 	if !reconcile.AssignedTo(m, serverID) {
 		return observation{}, false
@@ -75,9 +76,9 @@ func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool
 	return observation{state: stateStarting, reason: cmp.Or(seen.doing, seen.disks.waitReason)}, true
 }
 
-// observeSuspended returns the state of a machine that has no guest and should be suspended. If no
-// checkpoint holds its memory, the memory is lost and the desired state is about to revert to
-// running.
+// observeSuspended returns the state of a machine that has no guest and whose desired state is
+// suspended. If no checkpoint holds the machine's memory, that memory is lost and the desired state
+// is about to revert to running.
 func observeSuspended(m *argonv1.Machine, disks disksSeen) (o observation, ok bool) {
 	switch {
 	case m.GetRun().GetResume() == nil:
@@ -103,7 +104,7 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	case record.ToSuspend(m):
 		o.state = stateSuspending
 	case g.isSaving():
-		// The pause for a save is brief and is not reported.
+		// A guest is paused only briefly while its memory is saved, so that pause is not reported.
 	case !record.ToRunHere(m) || !g.stop.pressedAt.IsZero():
 		o.state = stateStopping
 	case g.status.State == hypervisor.ShutDown:
@@ -152,8 +153,8 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	return true
 }
 
-// hasGuest reports whether a guest was observed. A machine that is stopped before its guest starts
-// is in the stopping state without a guest until its disks are detached.
+// hasGuest reports whether a guest was observed. The stopping state does not imply a guest: a
+// machine that is stopped before its guest starts stays in that state until its disks are detached.
 func (o observation) hasGuest() bool {
 	return record.GuestIn(o.state) && (o.state != stateStopping || o.acceleration != "")
 }

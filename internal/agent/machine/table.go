@@ -53,7 +53,8 @@ type guest struct {
 	// driver is the hypervisor that runs the guest.
 	driver hypervisor.Hypervisor
 	handle hypervisor.Guest // nil until adopted
-	// plugger is handle as a Plugger, or nil if the guest does not support hotplug.
+	// plugger is the handle field converted to a Plugger, or nil if the guest does not support
+	// hotplug.
 	plugger hypervisor.Plugger
 	since   time.Time
 	// statusSeq counts status updates.
@@ -92,7 +93,7 @@ func (t *guestTable) machine(id string) *machine {
 	return m
 }
 
-// update calls change with mu held and triggers a pass.
+// update runs the given function with mu held, and triggers a reconcile pass.
 func (t *guestTable) update(change func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -145,8 +146,8 @@ func (g *guest) setStatus(now hypervisor.Status, at time.Time) bool {
 	return true
 }
 
-// isHandingOver reports whether a local guest of the machine is handing its disks over. The caller
-// must hold mu.
+// isHandingOver reports whether one of the machine's guests on this server is releasing its disks
+// for the last step of a live migration. The caller must hold mu.
 func (t *guestTable) isHandingOver(machineID string) bool {
 	m := t.machines[machineID]
 	if m == nil {

@@ -4,8 +4,9 @@
 // Code that makes decisions based on metrics does not belong here. Measured components do not
 // import this package: they are either queried or given a callback.
 //
-// Each series has an owner that is queried on every scrape, so series of removed objects disappear.
-// Label values are the names of volumes and machines on this server, or come from small fixed sets.
+// On every scrape, each series is read from the component that owns it, so the series of removed
+// objects disappear. Label values are the names of volumes and machines on this server, or come
+// from small fixed sets.
 package metrics
 
 import (
@@ -74,8 +75,8 @@ func (s *Server) Planned(took time.Duration) { s.plan.Observe(took.Seconds()) }
 // Add registers additional collectors.
 func (s *Server) Add(extra ...prometheus.Collector) { s.registry.MustRegister(extra...) }
 
-// RegisterLeader exports the leader-only metric, the number of warnings in `argon status`, until
-// end is called.
+// RegisterLeader exports the number of warnings in `argon status`, a metric that only the leader
+// has. The metric is exported until the returned function is called.
 func (s *Server) RegisterLeader(warnings func() int) (end func()) {
 	c := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "argon_cluster_warnings",
@@ -85,8 +86,9 @@ func (s *Server) RegisterLeader(warnings func() int) (end func()) {
 	return func() { s.registry.Unregister(c) }
 }
 
-// Handler serves scrapes in the Prometheus text format or another negotiated format. votes reports
-// whether this server runs an etcd member, in which case etcd's metrics are included.
+// Handler serves scrapes in the Prometheus text format or another negotiated format. The votes
+// callback reports whether this server runs an etcd member, in which case etcd's metrics are
+// included.
 func (s *Server) Handler(votes func() bool) http.Handler {
 	return promhttp.HandlerFor(prometheus.Gatherers{s.registry, etcdMetrics(votes)}, promhttp.HandlerOpts{
 		// A failing collector must not hide the other metrics.

@@ -132,7 +132,7 @@ func (v *Volumes) Collect(out chan<- prometheus.Metric) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for id, one := range v.open {
-		// A volume whose record was deleted is about to be closed.
+		// Skip a volume whose record was deleted, because it is about to be closed.
 		if of := st.Volumes.Get(id); of != nil {
 			one.collect(of, out)
 		}

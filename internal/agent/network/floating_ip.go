@@ -32,9 +32,10 @@ func (n *Reconciler) Release(m *argonv1.Machine) error {
 	return n.fabric.ReleaseStaleIPs()
 }
 
-// withoutReleased returns the networks without the floating IPs that this server has released
-// because their machines are about to migrate. released maps machine IDs to migration IDs. If a
-// migration fails, it disappears from the record and the floating IP belongs to this server again.
+// withoutReleased returns the networks without the floating IPs that this server has given up
+// because their machines are about to migrate. The released argument maps the IDs of those machines
+// to migration IDs. If a migration fails, it disappears from the machine's record and the floating
+// IP belongs to this server again.
 func withoutReleased(list []layout.Network, released map[string]string) []layout.Network {
 	list = slices.Clone(list)
 	for i, n := range list {
@@ -53,7 +54,8 @@ func (n *Reconciler) LeaseRenewed(until time.Duration) {
 	n.wake()
 }
 
-// LimitLease makes the kernel stop answering for floating IPs no later than until (CLOCK_BOOTTIME).
+// LimitLease sets the latest time, on CLOCK_BOOTTIME, at which the kernel stops answering for this
+// server's floating IPs.
 func (n *Reconciler) LimitLease(until time.Duration) error { return n.addresses.Limit(until) }
 
 // wake triggers another iteration of RunFloatingIPs.
@@ -98,8 +100,8 @@ func (n *Reconciler) serve(list []layout.Network) error {
 	return n.updateServices(list)
 }
 
-// routes returns the floating IPs to announce to each router. Nothing is announced without the
-// lease.
+// routes returns the floating IPs to announce to each router. Nothing is announced while this
+// server does not hold its lease.
 func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// A floating IP that was released for a migration stays released until the migration is removed
-// from the record, which happens when the machine stays on this server.
+// When this server gives up a floating IP for a migration, it takes the address back only once the
+// migration is removed from the record, which means that the machine stays on this server.
 func TestWithoutReleased(t *testing.T) {
 	of := func(leaves string) []layout.Network {
 		return []layout.Network{{FloatingIPs: []layout.FloatingIP{{Machine: "web", OutgoingMigration: leaves}, {Machine: "db"}}}}
@@ -37,8 +37,8 @@ func TestWithoutReleased(t *testing.T) {
 	}
 }
 
-// Routers learn only the floating IPs that this server answers for: none without the lease, and
-// none that it has released.
+// This server announces only the floating IPs that it currently serves. It announces none while it
+// has no lease, and none that it has given up for a migration.
 func TestRoutes(t *testing.T) {
 	r := layout.Router{IP: netip.MustParseAddr("192.0.2.1"), AS: 64513, LocalAS: 64512}
 	site, mail := netip.MustParseAddr("192.0.2.50"), netip.MustParseAddr("192.0.2.51")

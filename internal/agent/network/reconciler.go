@@ -40,12 +40,12 @@ type Reconciler struct {
 	// lease is the expiry of this server's lease. wakeCh signals that the kernel needs an update.
 	lease  atomic.Int64
 	wakeCh chan struct{}
-	// speaker announces to routers the floating IPs that the kernel answers for.
+	// speaker announces this server's active floating IPs to routers over BGP.
 	speaker *bgp.Speaker
 	// hop returns the host address that routers use as the next hop for a floating IP.
 	hop func(layout.FloatingIP) netip.Addr
-	// possible returns an error if this host cannot connect machines to networks. vlans returns an
-	// error if the host does not support VLANs.
+	// The possible function returns an error if this host cannot connect machines to networks. The
+	// vlans function returns an error if the host does not support VLANs.
 	possible, vlans func() error
 	// hasIPv6 reports whether this host's kernel supports IPv6.
 	hasIPv6 func() bool
@@ -54,15 +54,15 @@ type Reconciler struct {
 	encryption func() *argonv1.Encryption
 
 	mu sync.Mutex
-	// feed delivers the catalog changes made since the snapshot in state. list holds this server's
-	// networks as of that snapshot.
+	// feed delivers the catalog changes that are newer than the catalog snapshot in the state
+	// field. The list field holds this server's networks as of that snapshot.
 	feed  *catalog.Feed
 	state *catalog.State
 	list  []layout.Network
 	// released maps machine IDs to migration IDs; see withoutReleased.
 	released map[string]string
-	// routers are the BGP peers. served holds the networks that are configured in the kernel. The
-	// floating IPs of those networks are announced to the routers.
+	// routers are the BGP peers. The served field holds the networks that are configured in the
+	// kernel, whose floating IPs are announced to those peers.
 	routers []layout.Router
 	served  []layout.Network
 }

@@ -14,8 +14,9 @@ type Plan struct {
 	State *catalog.State
 	// Now is the time at which the pass began.
 	Now time.Time
-	// Allowed reports whether this server held its lease for State when the pass began. Without
-	// the lease, a reconciler must not start a guest or attach a volume.
+	// Allowed reports whether, when the pass began, this server held its lease and State had been
+	// read after that lease was granted. If it is false, a reconciler must not start a guest or
+	// attach a volume.
 	Allowed bool
 
 	runner *Runner
@@ -27,7 +28,8 @@ func (rn *Runner) NewPlan() *Plan { return &Plan{runner: rn, jobs: map[string]Jo
 
 // Begin locks the Runner until End, so that no job finishes during the pass. Otherwise a job that
 // finished between planning and Execute would be started a second time. Begin reads the clock and
-// calls allowed after it has the lock, because the lease may expire while the pass waits for locks.
+// calls the allowed callback only after it has the lock, because the lease may expire while the
+// pass waits for locks.
 func (p *Plan) Begin(st *catalog.State, allowed func(revision int64) bool) {
 	p.runner.mu.Lock()
 	p.State, p.Now, p.Allowed = st, p.runner.env.Now(), allowed(st.Revision)

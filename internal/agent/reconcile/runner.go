@@ -35,8 +35,8 @@ type Job struct {
 	Step string
 	// Cancelable marks a job that may block for a long time and can be canceled.
 	Cancelable bool
-	// Urgent makes the job ignore the backoff from a failure of a different step of the same
-	// object.
+	// Urgent lets the job start at once even if its object is backing off after a failure, provided
+	// that a different step failed.
 	Urgent bool
 	Run    func(context.Context) error
 	cancel context.CancelFunc

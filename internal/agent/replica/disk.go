@@ -22,8 +22,8 @@ import (
 // diskUse is the observed state of this server's disks. Reconciler.mu guards it.
 type diskUse struct {
 	leftovers map[Leftover]bool
-	// unrecorded counts, for each retired disk by name, the replicas on it that the catalog does
-	// not know.
+	// unrecorded maps the name of each disk that was taken out of use to the number of replicas on
+	// it that the catalog does not list.
 	unrecorded map[string]int
 	// measured is the time of the last measurement, usage is its result, and fill is each disk's
 	// fill level.
@@ -63,8 +63,8 @@ func (rc *Reconciler) ReplicaFound(volumeID string, replicaID uint32) {
 	}
 }
 
-// retireDisk stops using a disk on which no replica is recorded, and notes how many unrecorded
-// replicas it holds.
+// retireDisk stops using a disk on which the catalog lists no replica. It first counts the replicas
+// that are stored on the disk nevertheless.
 func (rc *Reconciler) retireDisk(name string) error {
 	rc.mu.Lock()
 	count := 0
@@ -89,9 +89,10 @@ func anyReplicaOn(st *catalog.State, serverID, disk string) bool {
 	return false
 }
 
-// withObserved merges the observed disks with the operator's settings in the server's record. A
-// recorded disk that was not observed is listed as not found. It is dropped only after the operator
-// has removed it and no replica is recorded on it.
+// withObserved merges the disks that this server has observed with the operator's settings in the
+// server's record. A disk that is in the record but was not observed stays in the list, marked as
+// not found. It is dropped only after the operator has removed it and the catalog lists no replica
+// on it.
 func withObserved(st *catalog.State, s *argonv1.Server, observed []*argonv1.Disk, now time.Time) []*argonv1.Disk {
 	for _, d := range s.GetDisks() {
 		seen := slices.ContainsFunc(observed, func(o *argonv1.Disk) bool { return o.GetName() == d.GetName() })
@@ -167,10 +168,10 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 	return events
 }
 
-// planDiskChoice records the disk of a new replica before anything is created on that disk, so that
-// the leader knows what to rebuild if the disk hangs. If the replica already exists, its current
-// disk is recorded. That happens when the replica was created before the server had a second disk,
-// or before a catalog restore.
+// planDiskChoice records which disk will hold a new replica. It does so before anything is created
+// on that disk, so that the leader knows what to rebuild if the disk hangs. If the replica already
+// exists, its current disk is recorded. That happens when the replica was created before the server
+// had a second disk, or before a catalog restore.
 func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
 	var name string
 	if exists {

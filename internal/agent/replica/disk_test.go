@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A disk that the server does not find, as after a restore, may be pulled only if it is known to be empty.
+// If the server cannot find a recorded disk, for example after a restore, the event tells the
+// operator that the disk can be physically removed only if the disk is known to be empty.
 func TestMissingDiskIsNotRetired(t *testing.T) {
 	for name, c := range map[string]struct {
 		leaving, replica bool

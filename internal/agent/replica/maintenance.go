@@ -37,8 +37,8 @@ func (s maintenanceStep) String() string {
 }
 
 // nextMaintenance returns a replica's next maintenance step and the snapshots to delete, which
-// exist locally but were removed from the record. A snapshot whose ID the record has not yet
-// allocated is newer than the view and is kept.
+// exist locally but were removed from the volume's record. A local snapshot whose ID the record has
+// not allocated yet is kept, because it was taken after the cached record was read.
 func nextMaintenance(v *argonv1.Volume, r *argonv1.Replica, seen device.ReplicaInfo) (step maintenanceStep, forget []uint32) {
 	for _, id := range seen.Snapshots {
 		recorded := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetId() == id })

@@ -11,8 +11,8 @@ import (
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
-// Storage holds this server's replicas, of any store. See volume.Store and volume.Layered for the
-// undocumented methods.
+// Storage holds this server's replicas, whichever storage backend they use. The methods that have
+// no comment here are documented in volume.Store and volume.Layered.
 type Storage interface {
 	List() map[string][]uint32
 	Create(spec device.ReplicaSpec) (device.CreateResult, error)

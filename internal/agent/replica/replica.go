@@ -27,7 +27,7 @@ const (
 	// fetchImage requests a copy of the replica's base image.
 	fetchImage
 	createReplica
-	// markReplicaMissing removes a replica whose data is missing from the in-sync set.
+	// markReplicaMissing takes a replica out of the in-sync set because its data is missing.
 	markReplicaMissing
 	removeReplica
 	// deferReplicaRemoval postpones the deletion of a replica whose disk is unusable.
@@ -46,18 +46,19 @@ type observedReplica struct {
 	spare bool
 	// bad is set if the replica's disk is unusable.
 	bad bool
-	// baseRecorded is set if the volume's base has a record, hasBase if the base is also stored
-	// locally, and fetchable if it is being fetched or can be fetched from another server.
+	// baseRecorded is set if the volume's base has a catalog record. hasBase is set if the base is
+	// also stored on this server. fetchable is set if the base is being fetched or can be fetched
+	// from another server.
 	baseRecorded, hasBase, fetchable bool
 }
 
-// nextForReplica returns a replica's next step. behind reports that the new replica shares no data
-// with the others, so the primary must resync it in full.
+// nextForReplica returns a replica's next step. The boolean result is true if the new replica
+// shares no data with the others, so that the primary must resync it in full.
 //
-// A replica created from the volume's base lacks only the writes made since the volume was first
-// attached, so a base image is worth fetching. A new replica starts empty in two cases: the base is
-// a snapshot of another volume that this server does not have (snapshots are never fetched), or the
-// volume is in use and its image is unavailable.
+// It is worth fetching a base image first, because a replica that is created from the base lacks
+// only the writes made since the volume was first attached. A new replica starts empty in two
+// cases. Either the base is a snapshot of another volume that this server does not have (snapshots
+// are never fetched), or the volume is in use and its image is unavailable.
 func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica) (step replicaStep, behind bool) {
 	fresh, base := v.GetEpoch() == 0, v.GetBase()
 	removing := record.BeingRemoved(r)
@@ -91,8 +92,8 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica)
 			return createReplica, true // its disk was replaced
 		}
 	case argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
-		// A primary would detect the missing replica, but until one attaches, the volume would
-		// appear redundant.
+		// Report the missing replica now. A primary would detect it, but until the volume is next
+		// attached, the volume would appear to have more redundancy than it does.
 		if !seen.exists && seen.spare {
 			return markReplicaMissing, false
 		}
@@ -177,13 +178,13 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 }
 
 // recordCreated records that a replica was created. The replica is in sync if it has the same
-// initial content as the others and the volume was never attached. The compare-and-swap rules out a
-// concurrent first attachment, because attaching increments the volume's epoch. Otherwise the
-// replica is out of sync: it lacks the later writes or, if it shares no data with the others, all
-// data.
+// initial content as the others and the volume was never attached. Otherwise it is out of sync: it
+// lacks the writes made since the first attachment, or all data if its initial content differs. A
+// concurrent first attachment cannot be missed, because attaching increments the volume's epoch and
+// so fails the compare-and-swap.
 //
-// The replica's base must still be the base in the record, because a base that no replica needs may
-// be deleted.
+// The update also requires that the record still names the base from which the replica was created,
+// because a base that no replica needs may be deleted.
 func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req device.ReplicaSpec, made device.CreateResult) error {
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()

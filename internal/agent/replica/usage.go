@@ -138,7 +138,8 @@ const (
 	fillFull
 )
 
-// fillOf classifies a measurement. keep is the space that placement keeps free.
+// fillOf returns the fill level for a disk usage measurement. The keep argument is the space that
+// replica placement leaves free.
 func fillOf(u *argonv1.Usage, keep uint64, before fill) fill {
 	free := u.GetFreeBytes()
 	// Apply hysteresis, so that a disk near the threshold does not emit a stream of events.

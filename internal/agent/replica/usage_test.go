@@ -22,7 +22,8 @@ func TestCPUUsageChanged(t *testing.T) {
 	}
 }
 
-// A retired disk is measured but does not count towards its server's space.
+// A disk that was taken out of use is still measured, but does not count towards its server's
+// space.
 func TestSpaceExcludesRetiredDisk(t *testing.T) {
 	w := agenttest.NewCatalog(t)
 	if err := w.View.Sync(t.Context()); err != nil {

@@ -58,8 +58,9 @@ func (m *Manager) Keys() *secret.Keys { return m.keys }
 type keyGoal struct {
 	cluster  *argonv1.Cluster
 	confined bool
-	// onVoter is set on a confined server once a voter has the newest key. The server deletes its
-	// own keys only then, so that it never deletes the last copy of a key.
+	// onVoter is set on a confined server once a voter has the newest key. The confined server
+	// waits for that before it deletes its own keys, so that it never deletes the last copy of a
+	// key.
 	onVoter bool
 }
 
@@ -98,8 +99,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
-// syncSecretKeys fetches and deletes keys to meet the goal, and records the newest key that this
-// server has.
+// syncSecretKeys fetches and deletes keys until this server has those that the catalog requires,
+// and records the newest key that this server has.
 func (m *Manager) syncSecretKeys(ctx context.Context, goal keyGoal) error {
 	c := goal.cluster
 	switch {
@@ -226,7 +227,8 @@ func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *arg
 	return m.keys.Open(ctx, s, cmp.Or(use.GetVersion(), secret.Latest(s)))
 }
 
-// fetchSecretValue asks each live voter in turn, starting with the one that serves this server's view.
+// fetchSecretValue asks each live voter in turn, starting with the voter from which this server
+// receives its catalog updates.
 func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *argonv1.FetchSecretValueRequest) ([]byte, error) {
 	err := errors.New("no voter is alive")
 	for _, voter := range peer.VotersFor(st, m.view.SourceID()) {

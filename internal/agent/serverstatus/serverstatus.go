@@ -31,8 +31,8 @@ type Reporter struct {
 	// View must be running.
 	View   *catalog.View
 	Events *catalog.EventQueue
-	// Observe returns a server record that holds the current observations. Only the fields that the
-	// report function copies are set.
+	// Observe returns a server record that holds the current observations. It sets only the fields
+	// that the function named report copies.
 	Observe func() (*argonv1.Server, error)
 	// PortsChanged and SpaceChanged trigger an immediate report.
 	PortsChanged, SpaceChanged <-chan struct{}

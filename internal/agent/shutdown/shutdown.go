@@ -38,8 +38,8 @@ func New(env reconcile.Env, guests Guests) *Coordinator {
 const (
 	// leaveParallel is the number of machines that migrate concurrently off a stopping server.
 	leaveParallel = 4
-	// moveIdleTimeout is how long no machine may be moving before the remaining ones are assumed to
-	// have no target.
+	// moveIdleTimeout is how long a stopping server waits while none of its machines is moving.
+	// After that, it assumes that no other server can take the remaining machines.
 	moveIdleTimeout = 3 * time.Second
 	// markTimeout bounds an update of this server's record. markPause is the delay between
 	// attempts.
@@ -84,7 +84,8 @@ func (c *Coordinator) Leave(ctx context.Context, timeout time.Duration) {
 	c.reportShutdownRisks(ctx)
 }
 
-// announceLeaving drains this server until its next start, and reports whether that was recorded.
+// announceLeaving requests a drain of this server that lasts until the server next starts. It
+// reports whether the request was recorded in the catalog.
 func (c *Coordinator) announceLeaving(ctx context.Context) bool {
 	err := c.mark(ctx, func(r *argonv1.Server) error {
 		if r.GetDrain() != nil {
@@ -104,8 +105,9 @@ func hasTemporaryRisk(st *catalog.State, serverID string) bool {
 	return slices.ContainsFunc(placement.ShutdownRisks(st, serverID), func(r placement.ShutdownRisk) bool { return r.Temporary })
 }
 
-// awaitSafeShutdown waits until no temporary shutdown risk is left, or until ctx ends. It also
-// returns when the catalog stops answering, as it does when all servers are stopped together.
+// awaitSafeShutdown waits until further waiting would not make the shutdown safer, or until ctx
+// ends. It also returns when the catalog stops answering, as it does when all servers are stopped
+// together.
 func (c *Coordinator) awaitSafeShutdown(ctx context.Context) {
 	for hasTemporaryRisk(c.View.State(), c.ServerID) {
 		bounded, cancel := context.WithTimeout(ctx, quorumTimeout)
@@ -120,8 +122,8 @@ func (c *Coordinator) awaitSafeShutdown(ctx context.Context) {
 	}
 }
 
-// reportShutdownRisks logs everything that becomes unavailable with this server, and records one
-// event about it.
+// reportShutdownRisks logs everything that will become unavailable when this server stops, and
+// records one event about it.
 func (c *Coordinator) reportShutdownRisks(ctx context.Context) {
 	st := c.View.State()
 	risks := placement.ShutdownRisks(st, c.ServerID)
@@ -171,9 +173,9 @@ func (c *Coordinator) mark(ctx context.Context, change func(*argonv1.Server) err
 	return err
 }
 
-// awaitMoves waits until the server has no machines left, or until no machine has been moving for
-// the duration idle. A move can run for a long time without any catalog change while other machines
-// queue behind it.
+// awaitMoves waits until the server has no machines left, or until none of them has been moving for
+// the given duration. It does not treat a lack of catalog changes as idleness, because one move can
+// run for a long time without any change while other machines queue behind it.
 func awaitMoves(ctx context.Context, view *catalog.View, serverID string, idle time.Duration) {
 	pause := time.NewTimer(idle)
 	defer pause.Stop()

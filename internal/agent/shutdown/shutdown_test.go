@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
-// A stopping server waits for moving machines even if the catalog does not change, but not for
-// machines that have no target.
+// A stopping server keeps waiting while machines are moving, even if the catalog does not change.
+// It does not wait for machines that no other server can take.
 func TestAwaitMoves(t *testing.T) {
 	for _, tt := range []struct {
 		name    string

@@ -17,7 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// mounted returns a data directory, and its volume directory with a 64 MiB file system mounted there.
+// mounted returns a data directory and its volume directory. A 64 MiB file system is mounted on the
+// volume directory.
 func mounted(t *testing.T) (dir, volumes string) {
 	t.Helper()
 	if os.Geteuid() != 0 {

@@ -137,8 +137,8 @@ func (d *twoDisks) number(disk string, snapshot uint32) uint64 {
 	return binary.LittleEndian.Uint64(data)
 }
 
-// skewedGroup is a Group whose members do not wait for each other. The last member to become ready
-// is delayed while more writes happen.
+// skewedGroup is a deliberately broken snapshot Group whose member volumes do not wait for each
+// other. The last member to become ready is delayed while more writes happen.
 type skewedGroup struct {
 	mu      sync.Mutex
 	more    *sync.Cond
@@ -210,7 +210,8 @@ func TestGroupSnapshotIsConsistent(t *testing.T) {
 	if n := wrong(&mirror.Barrier{Timeout: time.Minute}, times, func() {}); n > 0 {
 		t.Errorf("%d of %d group snapshots are inconsistent", n, times)
 	}
-	// Check that the test detects members that do not wait for each other.
+	// Verify that this test can fail: it must detect a snapshot group whose volumes do not wait for
+	// each other.
 	a := newSkewedGroup()
 	if wrong(a, 3, a.wrote) == 0 {
 		t.Error("no inconsistent snapshot detected although the disks did not wait for each other")

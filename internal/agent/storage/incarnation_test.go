@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// A recreated replica gets a new incarnation, so that it can be distinguished from the old one if
-// the old disk returns. Currently only a primary that finds the volume unclean checks the
-// incarnation.
+// A recreated replica gets a new incarnation, so that it can be distinguished from the old replica
+// if the old disk returns. Currently a primary checks the incarnation only if the volume was not
+// detached cleanly.
 func TestRecreatedReplicaHasNewIncarnation(t *testing.T) {
 	dir, log := filepath.Join(t.TempDir(), "volumes"), slog.New(slog.DiscardHandler)
 	must(t, os.Mkdir(dir, 0o700))

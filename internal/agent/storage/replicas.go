@@ -40,8 +40,8 @@ type Replicas struct {
 	leftovers string
 }
 
-// NewReplicas returns an implementation of agentreplica.Storage. It records the replicas that are waiting
-// to be deleted in the directory leftovers.
+// NewReplicas returns an implementation of agentreplica.Storage. The leftovers argument is the
+// directory in which it records the replicas that are waiting to be deleted.
 func NewReplicas(store volume.Store, layered volume.Layered, disks *Disks, leftovers string) Replicas {
 	return Replicas{store, layered, disks.Replicas(), leftovers}
 }
@@ -102,8 +102,8 @@ type Space struct {
 	work   *meter.Meter
 }
 
-// NewSpace returns an implementation of agentreplica.Space. images is the directory of the image store.
-// work is nil on a server that runs no workloads.
+// NewSpace returns an implementation of agentreplica.Space. The images argument is the directory of
+// the image store. The workload meter is nil on a server that runs no workloads.
 func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter) Space {
 	return Space{disks, store, images, work}
 }

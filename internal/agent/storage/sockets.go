@@ -78,7 +78,7 @@ func (s *sockets) create(ctx context.Context, path string) (net.Listener, error)
 	}
 	defer f.Close()
 	if err := s.fdStore.Keep(ctx, path, f); err != nil {
-		// The socket still works for as long as this daemon runs.
+		// The error is not fatal, because the socket still works for as long as this daemon runs.
 		s.log.Warn("failed to store socket; it will not survive a daemon restart", "path", path, "err", err)
 		return ln, nil
 	}

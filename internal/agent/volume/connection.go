@@ -13,7 +13,8 @@ import (
 	device "github.com/argon-cluster/argon/internal/volume"
 )
 
-// Connection is a volume that a user has attached on this server.
+// Connection is a volume that is attached on this server for a client other than a machine, such as
+// `argon volume connect`.
 type Connection struct {
 	rc         *Reconciler
 	id         string
@@ -43,7 +44,7 @@ func (c *Connection) Done() <-chan struct{} { return c.attachment.Done() }
 // Err returns the reason why the attachment ended.
 func (c *Connection) Err() error { return c.attachment.Err() }
 
-// Close closes the connection. The volume is detached once it has no users.
+// Close closes the connection. The volume is detached once its last connection is closed.
 func (c *Connection) Close() {
 	c.once.Do(func() {
 		c.rc.mu.Lock()
@@ -53,9 +54,9 @@ func (c *Connection) Close() {
 	})
 }
 
-// Connect attaches a volume on this server for a user and returns once it is ready. Several users
-// may connect to it here at the same time. Connect fails if a machine or another server is using
-// the volume.
+// Connect attaches a volume on this server for a client other than a machine, such as `argon volume
+// connect`, and returns once the volume is ready. Several clients may connect to it on this server
+// at the same time. Connect fails if a machine or another server is using the volume.
 func (rc *Reconciler) Connect(ctx context.Context, volumeID string) (*Connection, error) {
 	rc.mu.Lock()
 	rc.volume(volumeID).connections++
@@ -101,8 +102,8 @@ func (rc *Reconciler) connectedElsewhere(volumeID string) bool {
 	return at.GetConnected() && at.GetServerId() != rc.ServerID
 }
 
-// connected checks whether a connection has its attachment. The returned channel is closed when the
-// attachment is ready.
+// connected checks whether the volume has been attached for a connection. The returned channel is
+// closed when the attachment is ready.
 func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error) {
 	st := rc.View.State()
 	v, local := st.Volumes.Get(c.id), rc.volume(c.id)
@@ -113,9 +114,9 @@ func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error
 		return nil, fmt.Errorf("volume %s is used by machine %s: stop the machine first",
 			v.GetMeta().GetName(), machinesOf(st, c.id)[0].GetMeta().GetName())
 	case local.why != "" && !rc.jobs.Running("volume/"+c.id):
-		// The previous failure is ignored while a retry is running. Otherwise every Connect call
-		// would return that error at once, and the retry would be canceled because the volume has
-		// no users left.
+		// The error of the previous attach is returned only if no retry is running. Otherwise every
+		// Connect call would fail at once with that error, and the retry would be canceled because
+		// no connection would be waiting for it.
 		return nil, errors.New(local.why)
 	case local.attachment == nil || local.detaching || !v.GetAttachment().GetConnected():
 		return nil, nil

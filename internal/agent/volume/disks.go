@@ -66,14 +66,16 @@ func (p *Pass) Serves(volumeID, machineID string) bool {
 		!v.detaching && !chans.IsClosed(v.attachment.Done()) && chans.IsClosed(v.attachment.Ready())
 }
 
-// AttachedForMachine reports whether a volume is attached for a machine. A standby does not count.
+// AttachedForMachine reports whether a volume is attached for a machine. A standby, which only
+// serves the volume's socket for an incoming migration, does not count.
 func (p *Pass) AttachedForMachine(volumeID string) bool {
 	v := p.rc.volumes[volumeID]
 	return v != nil && v.attachment != nil && v.attached.use == forMachine
 }
 
-// Disk returns the endpoint of a machine's volume, and whether the volume has become ready. It returns
-// reconcile.ErrStale if this server has no attachment or standby of the volume for that machine.
+// Disk returns the endpoint of a machine's volume, and whether the volume has become ready. It
+// returns reconcile.ErrStale if this server has neither attached the volume for that machine nor
+// prepared its socket for an incoming migration.
 func (rc *Reconciler) Disk(volumeID, machineID string) (disk hypervisor.Disk, ready bool, err error) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()

@@ -17,8 +17,9 @@ type Driver interface {
 	Attach(ctx context.Context, req AttachRequest) (Attachment, error)
 	// JoinSnapshot joins a group snapshot of volumes attached on this server. The caller counts as
 	// a member, so the group's group_size must be one more than the number of volumes. JoinSnapshot
-	// calls stop once all volumes are ready and before any is paused, and returns once all are
-	// paused. No later write is included in any of the snapshots.
+	// calls the stop callback once all volumes are ready and before I/O is paused on any of them.
+	// It returns once I/O is paused on all of them. No later write is included in any of the
+	// snapshots.
 	JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
 	// StandBy serves a volume's socket without attaching the volume, for a machine that is
 	// migrating to this server. Requests block until the result is passed to Attach as
@@ -27,13 +28,13 @@ type Driver interface {
 	StandBy(ctx context.Context, volumeID, machineID string, size int64) (Attachment, error)
 }
 
-// AttachRequest describes the volume to attach. Attach returns ErrStale where a store returns
-// volume.ErrDeposed. Attach, or later the attachment, fails with ErrGuestRestartRequired if a
-// running guest could see its disk revert to an earlier state.
+// AttachRequest describes the volume to attach. If the store returns volume.ErrDeposed, Attach
+// returns ErrStale. If a running guest could see its disk revert to an earlier state, Attach fails
+// with ErrGuestRestartRequired, or the attachment later ends with that error.
 type AttachRequest struct {
 	device.AttachRequest
-	// ForInstance marks an attachment for an app instance. The host's kernel resends unanswered
-	// requests, and would treat an error reply as a disk error.
+	// ForInstance marks an attachment for an app instance, whose NBD client is the host's kernel.
+	// The kernel resends requests that get no reply, but treats an error reply as a disk error.
 	ForInstance bool
 	// Standby, if set, is a result of StandBy whose clients are taken over by the new attachment.
 	// The standby is left unchanged if Attach fails.

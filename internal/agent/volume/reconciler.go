@@ -8,13 +8,14 @@ import (
 )
 
 const (
-	// detachTimeout is how long a volume may take to flush to all replicas before it is abandoned
-	// unclean.
+	// detachTimeout is how long a detach may take to flush a volume to all replicas. After that,
+	// the attachment is abandoned and the volume is not marked clean.
 	detachTimeout = 30 * time.Second
 	// shutdownTimeout replaces detachTimeout when the daemon is shutting down.
 	shutdownTimeout = 5 * time.Second
-	// yieldTime is how long this server refrains from attaching a volume for maintenance after
-	// releasing it to a user on another server, so that the other server has time to attach it.
+	// yieldTime is how long this server waits before it reattaches a volume for background work,
+	// such as a scrub, after releasing the volume to another server. The delay gives the other
+	// server time to attach it.
 	yieldTime = 10 * time.Second
 )
 
@@ -37,8 +38,8 @@ func New(env reconcile.Env, jobs *reconcile.Runner, driver Driver) *Reconciler {
 // Guests describes the guests on this server during a pass. Both maps are keyed by machine ID.
 type Guests struct {
 	// Current has an entry for each machine with a guest on this server. The value reports whether
-	// all its guests have the assigned epoch. Either way, the machine's volumes stay attached until
-	// the entry is gone.
+	// all of the machine's guests have the epoch of its current assignment. Whatever the value, the
+	// machine's volumes stay attached for as long as the entry exists.
 	Current map[string]bool
 	// HandingOver holds the machines whose guest is paused for the last step of a live migration.
 	// Their volumes are detached although the guest still exists.

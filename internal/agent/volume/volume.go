@@ -19,10 +19,10 @@ type use uint8
 
 const (
 	unused use = iota
-	// forMaintenance means that the volume has no user but its primary has work to do: a resync,
-	// snapshot, rollback, resize or scrub.
+	// forMaintenance means that no machine or client is using the volume, but its primary has work
+	// to do: a resync, snapshot, rollback, resize or scrub.
 	forMaintenance
-	// forConnection means that a user has connected the volume (`argon volume connect`).
+	// forConnection means that a client is connected to the volume (`argon volume connect`).
 	forConnection
 	forMachine
 	// forArrival means that a machine is migrating to this server. Only the volume's socket exists
@@ -40,13 +40,16 @@ type demand struct {
 
 // volumeSeen is the observed state of a volume on this server.
 type volumeSeen struct {
-	// attached is the purpose of the local attachment. Its use is unused if there is none.
+	// attached is the purpose for which the volume is attached on this server. If it is not
+	// attached, the use field holds the constant named unused.
 	attached demand
-	// ready is true once the attachment has served requests, and ended is true once it has ended.
+	// The ready field is true once the attachment has served requests. The ended field is true once
+	// the attachment is over.
 	ready, ended bool
-	// connections is the number of users connected on this server.
+	// connections is the number of clients that are connected to the volume on this server.
 	connections int
-	// yielded is true if the volume was recently released for a user on another server.
+	// yielded is true if this server recently detached the volume because another server requested
+	// it.
 	yielded bool
 	// handingOver is true if the volume's machine is about to resume on another server.
 	handingOver bool
@@ -64,8 +67,8 @@ const (
 	detach
 	// drop discards an attachment that has ended.
 	drop
-	// stepRequestRelease asks the server that has the volume attached for maintenance to release
-	// it.
+	// stepRequestRelease asks another server to detach the volume, which that server has attached
+	// only for background work such as a resync or scrub.
 	stepRequestRelease
 	// standBy creates the volume's socket for an incoming machine.
 	standBy
@@ -78,9 +81,10 @@ func (s volumeStep) String() string {
 	return [...]string{"leave", "attach", "detach", "drop", "request release", "stand by", "clear attachment"}[s]
 }
 
-// demandFor returns the purpose for which this server should have a volume attached. A local guest
-// keeps its disks until it is gone. guests has an entry for each machine with a local guest, which
-// reports whether that guest may keep running.
+// demandFor returns the purpose for which this server should have a volume attached. The disks of a
+// guest on this server stay attached for as long as the guest exists. The guests map has an entry
+// for each machine with a guest on this server, and the value reports whether that guest may keep
+// running.
 func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, guests map[string]bool) demand {
 	id := v.GetMeta().GetId()
 	if seen.handingOver {
@@ -117,8 +121,8 @@ func releasedByGuest(st *catalog.State, volumeID, machineID string, guests map[s
 	return guests[machineID] && !slices.Contains(st.Machines.Get(machineID).GetSpec().GetVolumeIds(), volumeID)
 }
 
-// nextForVolume returns the next step for a volume on this server. why describes anything that
-// prevents attaching it.
+// nextForVolume returns the next step for a volume on this server. The string result describes
+// anything that prevents attaching the volume.
 func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, want demand, guests map[string]bool, allowed bool) (step volumeStep, why string) {
 	have := seen.attached
 	switch {
@@ -152,16 +156,17 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 	return stepNone, ""
 }
 
-// adoptsStandby reports whether the machine for which a standby exists has arrived, so that the
-// attachment adopts the standby.
+// adoptsStandby reports whether a migrating machine has arrived on this server. Its new attachment
+// then takes over the standby, which is the socket that was prepared for the migration.
 func adoptsStandby(have, want demand) bool {
 	return have.use == forArrival && want.use == forMachine && have.machineID == want.machineID
 }
 
 // attachBlockedReason returns why a volume cannot be attached on this server now, or "" if it can.
-// A volume can be attached if it is detached, or taken over from a crashed daemon on this server,
-// from a lost server, or from a server whose machine has been reassigned here. It cannot be taken
-// from a live server that is using it, unless its release is overdue.
+// A detached volume can be attached. An attached volume can be taken over from a crashed daemon on
+// this server, from a lost server, or from a server whose machine has been reassigned here. It
+// cannot be taken from a live server that is using it, unless that server has failed to release it
+// within releaseTimeout.
 func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, want demand, overdue bool) string {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
@@ -187,26 +192,27 @@ func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, 
 	return fmt.Sprintf("volume %s is attached on server %s, by an NBD connection, an export or an import", name, other)
 }
 
-// isPreemptible reports whether a volume is attached on a live server only for maintenance. That
-// server detaches it when a user needs it elsewhere.
+// isPreemptible reports whether a live server has a volume attached only for background work, such
+// as a resync or scrub. That server detaches the volume when another server needs it.
 func isPreemptible(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
 	return record.ForMaintenance(a) && placement.Alive(st, a.GetServerId())
 }
 
-// shouldMaintain reports whether this server should attach an unused volume because it was left
-// unclean or has work for a primary. Only one server maintains a volume: the server that has it
-// attached, or else the server that the volume's store chooses. A maintenance
-// attachment is kept at least until it is ready, because detaching earlier would discard its
-// progress.
+// shouldMaintain reports whether this server should attach an unused volume for background work:
+// either the volume was not detached cleanly, or it needs a primary for a task such as a resync or
+// scrub. Only one server does this work: the server that has the volume attached, or else the
+// server that the volume's store chooses. Such an attachment is kept at least until it is ready,
+// because detaching earlier would discard its progress.
 func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
 	if v.GetRemoving() || inUse(st, v) || seen.yielded {
 		return false
 	}
 	a := v.GetAttachment()
 	if seen.attached.use == unused && a.GetServerId() == serverID && placement.Alive(st, serverID) {
-		// The record is left over from a crashed daemon or a canceled attach on this server. Only an
-		// attach followed by a detach clears it, even if another server has requested the volume.
+		// The attachment in the record is left over from a crashed daemon or a canceled attach on
+		// this server. The only way to clear it is to attach and then detach, so attach even if
+		// another server has requested the volume.
 		return true
 	}
 	if by := a.GetRequestedBy(); by != "" && by != serverID && placement.Alive(st, by) {
@@ -222,19 +228,19 @@ func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen 
 	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && driver.For(v).MaintenanceServer(st, v) == serverID
 }
 
-// waitsAfterRestore reports whether an idle volume stays detached although it is unclean. After a
-// catalog restore, the first replica to become reachable may be stale, and attaching would make
-// that replica the resync source before the operator can promote another. The volume does not wait
-// if it has a surplus replica or a replica on a removed server, because such a replica can leave
-// the in-sync set only while the volume is attached.
+// waitsAfterRestore reports whether an idle volume must stay detached after a catalog restore,
+// although it was not detached cleanly. The first replica to become reachable may be stale, and
+// attaching would make that replica the resync source before the operator can promote another.
+// There is an exception for a volume with a surplus replica or a replica on a removed server,
+// because such a replica can leave the in-sync set only while the volume is attached.
 func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
 	removed := func(r *argonv1.Replica) bool { return !st.Servers.Has(r.GetServerId()) }
 	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), removed)
 }
 
-// hasWork reports whether a volume's record has work that only a primary can do. A volume that was
-// never attached waits until its replicas exist, because replicas created from its base afterwards
-// would need a resync.
+// hasWork reports whether a volume's record shows work that only a primary can do. For a volume
+// that was never attached, the work waits until all replicas exist, because a replica that is
+// created after the first attachment needs a resync.
 func hasWork(st *catalog.State, v *argonv1.Volume) bool {
 	creating := func(r *argonv1.Replica) bool {
 		return record.BeingCreated(r) && placement.Alive(st, r.GetServerId())

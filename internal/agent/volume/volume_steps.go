@@ -25,9 +25,10 @@ type volume struct {
 	attached   demand
 	attachment Attachment // nil if not attached
 	watched    bool
-	// detaching is true while the volume is being detached and is no longer available to users.
+	// detaching is true while the volume is being detached, during which it is not available to
+	// machines or clients.
 	detaching bool
-	// why explains why the volume is not attached although it should be.
+	// The why field holds the reason that the volume is not attached although it should be.
 	why string
 	// needsGuestRestart is true if reattaching was refused because the running guest must exit
 	// first.
@@ -35,7 +36,7 @@ type volume struct {
 	connections       int
 	// unclean is the error from the last detach. It is reset when the volume is attached again.
 	unclean error
-	// yielded is when the volume was last released for a user on another server.
+	// yielded is when this server last detached the volume because another server requested it.
 	yielded time.Time
 	// blockedSince is when a local machine started waiting for a confined server to release the
 	// volume.
@@ -62,12 +63,13 @@ func (v *volume) observe(now time.Time) volumeSeen {
 	return s
 }
 
-// releaseTimeout is how long a confined server has to end its maintenance of a volume that a machine
-// needs. Taking the volume over is safe at any time, but costs a resync.
+// releaseTimeout is how long a machine waits for a confined server to detach a volume that it has
+// attached only for background work, such as a resync or scrub. After that, the machine's server
+// takes the volume over. A takeover is safe at any time, but costs a resync.
 const releaseTimeout = 30 * time.Second
 
-// releaseOverdue tracks how long a confined server has kept the volume from a machine here, and
-// reports whether that has lasted for releaseTimeout.
+// releaseOverdue tracks how long a machine on this server has been waiting for a confined server to
+// detach the volume. It reports whether the wait has reached releaseTimeout.
 func (v *volume) releaseOverdue(st *catalog.State, rec *argonv1.Volume, serverID string, want demand, now time.Time) bool {
 	a := rec.GetAttachment()
 	if want.use != forMachine || a.GetServerId() == serverID || !record.Revocable(a, st.Servers.Get(a.GetServerId())) {
@@ -208,9 +210,9 @@ func (rc *Reconciler) standBy(ctx context.Context, id string, size int64, want d
 	return nil
 }
 
-// detach ends an attachment cleanly. If unresponsive replicas make that take too long, the
-// attachment ends unclean and the next primary reconciles the replicas. If a user has connected
-// since the detach was planned, detach does nothing and the next pass decides again.
+// detach ends an attachment cleanly. If that takes too long because replicas do not respond, the
+// volume is not marked clean and the next primary reconciles the replicas. If a client has
+// connected since the detach was planned, detach does nothing and the next pass decides again.
 func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, users int) error {
 	rc.mu.Lock()
 	again := local.connections > users
@@ -246,7 +248,8 @@ func (rc *Reconciler) drop(id string, local *volume) error {
 	return nil
 }
 
-// forget clears the local state of an attachment that has ended. The leader clears its status.
+// forget clears the local state of an attachment that has ended. The volume's status in the catalog
+// is cleared by the leader, not here.
 func (rc *Reconciler) forget(local *volume) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
@@ -327,7 +330,7 @@ func (p *Pass) reportVolume(id string, local *volume) {
 }
 
 // planConnected keeps the Connected flag in the volume's record up to date. The flag blocks
-// operations that a connected user would not expect. A volume that is being rolled back cannot be
+// operations that would disrupt a connected client. A volume that is being rolled back cannot be
 // marked connected until the rollback is done.
 func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 	rc, at := p.rc, v.GetAttachment()
@@ -351,8 +354,8 @@ func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 	}})
 }
 
-// requestRelease asks the server that has a volume attached for maintenance to release it for a
-// user on this server.
+// requestRelease asks another server to detach a volume that this server needs. The other server
+// has the volume attached only for background work, such as a resync or scrub.
 func (rc *Reconciler) requestRelease(ctx context.Context, id string) error {
 	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		at := v.GetAttachment()

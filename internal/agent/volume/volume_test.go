@@ -316,7 +316,8 @@ func TestShouldMaintain(t *testing.T) {
 	}
 }
 
-// A maintenance attachment ends once it is ready and all live replicas are in sync.
+// An attachment that exists only for background work ends once it is ready and all live replicas
+// are in sync.
 func TestMaintenanceEnds(t *testing.T) {
 	const behind, inSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	st, v := threeServers()

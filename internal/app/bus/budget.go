@@ -72,9 +72,9 @@ func (a *budget) measure(now time.Time) {
 	if a.exceeded == nil {
 		a.bus.Log.Warn("app exceeded its quota; rejecting messages", "account", a.name, "reason", exceeded)
 	}
-	// Writes by stream mirrors and sources bypass the account's gate, so they are stopped with
-	// JetStream's storage limit. Reloading the server options resets that limit, so it is set at
-	// every measurement.
+	// Writes by stream mirrors and sources do not pass through the account's gate, the relay that
+	// enforces its limits, so only JetStream's storage limit can stop them. That limit is set at
+	// every measurement, because reloading the server options resets it.
 	if err := a.allowWrites(exceeded == nil); err != nil {
 		a.bus.Log.Warn("failed to change the storage limit of an app", "account", a.name, "err", err)
 		if exceeded == nil {
@@ -98,8 +98,9 @@ func (a *budget) allowWrites(allow bool) error {
 	if !allow {
 		return set(0)
 	}
-	// JetStream reserves disk space for a limit, which fails if that space is no longer free. In
-	// that case the account gets no limit, and checkStored alone enforces the quota.
+	// Setting a limit makes JetStream reserve that much disk space, which fails if the space is no
+	// longer free. In that case the account gets no limit, and checkStored alone enforces the
+	// quota.
 	if a.bus.Limit > 0 && set(a.bus.Limit) == nil {
 		return nil
 	}

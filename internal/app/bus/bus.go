@@ -56,8 +56,9 @@ type Options struct {
 	adjust func(*bus)
 }
 
-// bus stores the messages of all accounts. It is a nats-server with JetStream that has one leaf
-// node connection to the mesh per account.
+// bus stores the messages of all accounts. It is a nats-server with JetStream. For each account, it
+// has one leaf node connection to the mesh, the network of nats-servers that run on the cluster's
+// servers.
 type bus struct {
 	Options
 	// system is the key of the nats-server's system account.
@@ -67,10 +68,11 @@ type bus struct {
 	capacity int64
 	nats     *server.Server
 	quota    quota
-	// gates accepts the nats-server's leaf node connections. Each is relayed to Link by a gate,
-	// which enforces the account's limits.
+	// gates is the listener for the nats-server's leaf node connections. Each connection is relayed
+	// to the address in Options.Link by a gate, which enforces the account's limits.
 	gates net.Listener
-	// budgets maps the key of each account that has been linked to its *budget.
+	// budgets holds a *budget for each account that has been connected to the mesh, keyed by the
+	// account's public key.
 	budgets sync.Map
 }
 
@@ -109,8 +111,8 @@ func Run(ctx context.Context, o Options) error {
 	return nil
 }
 
-// guard validates stream and consumer definitions until ctx is done, reconnecting to the
-// nats-server as needed. No definition is accepted while it is disconnected.
+// guard validates requests that define streams and consumers until ctx is done, reconnecting to the
+// nats-server as needed. While the guard is disconnected, no definition is accepted.
 func (b *bus) guard(ctx context.Context, ready func()) {
 	g := &guard{nats: b.nats, quota: b.quota, inFlight: map[string]forwarded{}}
 	for ctx.Err() == nil {
@@ -165,7 +167,8 @@ func (b *bus) configureAccount(c *jwt.AccountClaims) {
 		divertDefinitions(c)
 		return
 	}
-	// The guard limits the number of streams and consumers.
+	// The number of streams and consumers is unlimited here, because the guard type enforces those
+	// limits when it validates each definition.
 	c.Limits.JetStreamLimits = jwt.JetStreamLimits{DiskStorage: cmp.Or(b.Limit, jwt.NoLimit), Streams: jwt.NoLimit, Consumer: jwt.NoLimit}
 }
 
@@ -176,8 +179,8 @@ func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort,
 		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts, SystemAccount: b.system,
 		JetStream: true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.capacity, SyncAlways: true,
-		// The gates keep client traffic below this limit, so it only affects messages that the bus
-		// sends to its own streams.
+		// This limit affects only messages that the bus sends to its own streams, because the
+		// per-account relays (gates) keep client traffic below it.
 		StreamMaxBufferedSize: 2 * maxQueuedBytes,
 		MaxPending:            maxBatchBytes, // also the default size of a batched direct get
 		LeafNode:              server.LeafNodeOpts{ReconnectInterval: reconnectInterval, Remotes: links},
@@ -194,7 +197,8 @@ func usableSpace(dir string) (int64, error) {
 	return int64(disk.Blocks) * disk.Bsize / 10 * 9, nil
 }
 
-// followAccounts keeps the set of linked accounts up to date until ctx is done.
+// followAccounts keeps the bus connected to the mesh for the current set of accounts, until ctx is
+// done.
 func (b *bus) followAccounts(ctx context.Context) {
 	for {
 		err := b.receiveAccounts(ctx)

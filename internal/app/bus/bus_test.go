@@ -161,7 +161,8 @@ func TestBuses(t *testing.T) {
 		if err := w.Stop(); err != nil {
 			t.Fatal(err)
 		}
-		// Object subjects do not name the bus, so two buckets of one name would both answer a write.
+		// Use a different bucket name on each bus. Object store subjects do not include the bus's
+		// name, so two buckets with the same name would both answer a write.
 		objects, err := js.CreateObjectStore(t.Context(), jetstream.ObjectStoreConfig{Bucket: "pictures-" + name})
 		if err != nil {
 			t.Fatal(err)

@@ -26,13 +26,14 @@ const (
 	maxSubjectBytes = 256
 	// maxQueuedBytes limits the input that JetStream has received and not yet processed.
 	maxQueuedBytes = 16 << 20
-	// minMessageCost is the least that a message counts toward maxQueuedBytes. It limits the number
-	// of queued writes that a gate must wait for.
+	// minMessageCost is the minimum number of bytes that one message counts toward maxQueuedBytes.
+	// It bounds the number of queued writes, and so the number that an account's relay (gate) must
+	// wait for.
 	minMessageCost = 8 << 10
 	// maxBatchBytes limits the response to a batched direct get.
 	maxBatchBytes = 32 << 20
-	// maxInputBacklog limits the input that the mesh buffers for a bus while the bus's gate is not
-	// reading.
+	// maxInputBacklog limits the input that a server buffers for a bus while the bus is not reading
+	// from the connection.
 	maxInputBacklog = 128 << 20
 	// maxOutputBacklog limits the bus's output that the mesh has not yet read. It is larger than
 	// JetStream's flow control window of 32 MiB.
@@ -52,10 +53,11 @@ type gate struct {
 	// local is the connection to the bus's nats-server, and remote is the connection to the mesh.
 	// Each write is a whole frame.
 	local, remote net.Conn
-	// queued is the cost of the input since JetStream's queues were last empty.
+	// queued is the number of bytes counted toward maxQueuedBytes since JetStream's queues were
+	// last empty.
 	queued int
-	// pings counts the PINGs sent to local, and pongs counts the replies. ponged signals each
-	// reply.
+	// pings counts the PINGs sent to the bus's nats-server, and pongs counts the replies. The
+	// ponged channel signals each reply.
 	pings  int64
 	pongs  atomic.Int64
 	ponged chan struct{}
@@ -175,7 +177,8 @@ func (g *gate) copyInput(ctx context.Context, input *bufio.Reader) error {
 	}
 }
 
-// forward passes a message to JetStream as soon as the account may queue it, or refuses it.
+// forward passes a message to JetStream as soon as the account's queue limit allows, or refuses the
+// message.
 func (g *gate) forward(ctx context.Context, f frame) error {
 	cost, refusal := g.admit(f)
 	if refusal != nil {
@@ -191,7 +194,8 @@ func (g *gate) forward(ctx context.Context, f frame) error {
 	return err
 }
 
-// admit returns what a message counts toward maxQueuedBytes, or the reason for refusing it.
+// admit returns the number of bytes that a message counts toward maxQueuedBytes, or the reason for
+// refusing the message.
 func (g *gate) admit(f frame) (cost int, err error) {
 	cost = max(len(f.raw), minMessageCost)
 	subject, isAPI := strings.CutPrefix(f.subject, "$JS."+g.bus.Name+".API.")
@@ -212,8 +216,9 @@ func (g *gate) admit(f frame) (cost int, err error) {
 	return cost, g.account.admit(subject, f.header, time.Now())
 }
 
-// directGetCost returns the cost of a direct get. JetStream loads a whole batch into memory, so a
-// batch is processed alone.
+// directGetCost returns the number of bytes that a JetStream direct get request counts toward
+// maxQueuedBytes. JetStream loads a whole batch into memory, so the cost of a batched request
+// ensures that it is processed alone.
 func directGetCost(body []byte) (int, error) {
 	var request server.JSApiMsgGetRequest
 	_ = json.Unmarshal(body, &request) // JetStream reports an invalid request

@@ -34,8 +34,9 @@ const (
 	responseTimeout = time.Minute
 )
 
-// divertDefinitions maps the requests that define streams and consumers to the guard. Every API
-// request passes through the system account, including those of mirrors and sources.
+// divertDefinitions adds subject mappings that send requests to define streams and consumers to the
+// guard, which validates them. Mapping them in the system account is enough, because every API
+// request passes through that account, including the requests of mirrors and sources.
 func divertDefinitions(system *jwt.AccountClaims) {
 	for _, api := range []string{"STREAM.CREATE.>", "STREAM.UPDATE.>", "STREAM.RESTORE.>", "CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>"} {
 		system.AddMapping(jwt.Subject(apiPrefix+api), jwt.WeightedMapping{Subject: jwt.Subject(uncheckedPrefix + api)})
@@ -43,7 +44,8 @@ func divertDefinitions(system *jwt.AccountClaims) {
 	system.AddMapping(checkedPrefix+">", jwt.WeightedMapping{Subject: apiPrefix + ">"})
 }
 
-// guardAuth admits the guard to the system account. A bus has no client port, and no other client.
+// guardAuth authenticates the guard, which validates stream and consumer definitions, as a client
+// of the system account. The guard is a bus's only client, because a bus has no client port.
 type guardAuth struct{ bus *bus }
 
 // Check implements server.Authentication.
@@ -52,9 +54,9 @@ func (a guardAuth) Check(c server.ClientAuthentication) bool {
 	return true
 }
 
-// guard checks stream and consumer definitions before JetStream sees them. It uses no client
-// library because it must forward headers unchanged: the headers name the account, and another
-// parser could read them differently.
+// guard checks stream and consumer definitions before JetStream sees them. It does not use a NATS
+// client library, because it must forward headers unchanged. The headers name the account, and a
+// library's parser could interpret them differently from the nats-server's.
 type guard struct {
 	nats  *server.Server
 	quota quota
@@ -203,7 +205,8 @@ func requester(header []byte) (string, error) {
 	return cmp.Or(client.Service, client.Account), nil
 }
 
-// publish sends m. A message without a subject is an unwanted response and is dropped.
+// publish sends m. A message without a subject is dropped, because it is the response to a request
+// that asked for no reply.
 func (g *guard) publish(m message) (err error) {
 	switch {
 	case m.subject == "":

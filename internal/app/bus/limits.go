@@ -17,11 +17,13 @@ const (
 	MaxConnections = 16
 	// MaxSubscriptions is the number of subscriptions on all connections of one container.
 	MaxSubscriptions = 4096
-	// maxSubjectTokens limits a subscription's subject: each token is a node in a tree.
+	// maxSubjectTokens limits the number of tokens in a subscription's subject, because the
+	// nats-server allocates a tree node for each token.
 	maxSubjectTokens = 32
 	// maxPendingBytes is the unread data at which a connection is closed as a slow consumer.
 	maxPendingBytes = 8 << 20
-	// recountBytes is how much input a container may send between two counts of its subscriptions.
+	// recountBytes is the number of bytes that a container may send before its subscriptions are
+	// counted again.
 	recountBytes = 32 << 10
 )
 
@@ -86,8 +88,9 @@ func (u *usage) subscriptions(s *server.Server) (n int, err error) {
 }
 
 // meteredConn is a container's connection. Reads fail once the container has too many
-// subscriptions. The nats-server's own limit does not fit: it is per connection, and it also
-// applies to the leaf connection of a bus, which subscribes on behalf of a whole account.
+// subscriptions. The nats-server's own subscription limit cannot be used for this: it is per
+// connection, and it would also apply to the leaf connection of a bus, which subscribes on behalf
+// of a whole account.
 type meteredConn struct {
 	io.ReadWriteCloser
 	usage *usage

@@ -17,8 +17,9 @@ import (
 // This file implements the sockets that a server provides to its local buses.
 
 const (
-	// LinkName is the socket, next to SocketName, through which a bus connects to the mesh.
-	// LinkPort on the bus's 127.0.0.1 is forwarded to it, because nats-server supports only TCP.
+	// LinkName is the name of the socket through which a bus connects to the NATS mesh. It is in
+	// the same directory as SocketName. Because nats-server supports only TCP, LinkPort on the
+	// bus's 127.0.0.1 is forwarded to this socket.
 	LinkName = "link.sock"
 	LinkPort = 14223
 	// AccountsName is the socket from which a bus reads the account list.
@@ -27,7 +28,8 @@ const (
 	DefaultName = "default"
 )
 
-// uncompressed disables compression for links, whose traffic never leaves the host.
+// uncompressed disables compression on the leaf node connections between a bus and its server,
+// because that traffic never leaves the host.
 var uncompressed = server.CompressionOpts{Mode: server.CompressionOff}
 
 // routeToDefaultBus maps JetStream requests that name no domain to the default bus.
@@ -54,8 +56,9 @@ func (m *Mesh) ServeLinks(ctx context.Context, ln net.Listener) error {
 	})
 }
 
-// relayLink relays one account's link. It closes the link if the bus falls too far behind; the bus
-// then reconnects, and the messages in between are lost without an acknowledgement.
+// relayLink relays one account's leaf node connection between a bus and this server's nats-server.
+// It closes the connection if the bus falls too far behind. The bus then reconnects, and the
+// messages sent in between are lost and never acknowledged.
 func (m *Mesh) relayLink(ctx context.Context, bus, leaf net.Conn) error {
 	var filling sync.WaitGroup
 	defer filling.Wait()
@@ -75,8 +78,9 @@ func (m *Mesh) relayLink(ctx context.Context, bus, leaf net.Conn) error {
 	return relay(ctx, bus, upstream, m.asLeaf)
 }
 
-// ServeAccounts streams the account list to a bus until ctx is done, and closes the listener.
-// follow must yield the full list initially and after each change, until its context is done.
+// ServeAccounts streams the account list to a bus until ctx is done, and closes the listener. The
+// follow callback must yield the full list initially and after each change, until its context is
+// done.
 func (m *Mesh) ServeAccounts(ctx context.Context, ln net.Listener, follow func(context.Context) iter.Seq[[]string]) error {
 	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
 		to := json.NewEncoder(conn)

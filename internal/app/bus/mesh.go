@@ -47,15 +47,18 @@ type MeshOptions struct {
 	Address string
 	// TLS returns the configuration for both ends of connections between servers.
 	TLS func() *tls.Config
-	// AllowPeer rejects a peer that TLS has authenticated but that may not have a route. It may be nil.
+	// AllowPeer is called for a peer that TLS has authenticated, and returns an error if the peer
+	// is not allowed to have a NATS route to this server. AllowPeer is optional.
 	AllowPeer func(tls.ConnectionState) error
 	// Pending limits unauthenticated connections to Port. If it is nil, the Mesh has a limit of its own.
 	Pending *peerlimit.Pending
-	// Confined reports whether this server must use tunnels instead of routes. Nil means never.
+	// Confined reports whether this server must tunnel its clients' connections to a voter instead
+	// of having NATS routes to other servers. If it is nil, the server never tunnels.
 	Confined func() bool
 	// DialVoter opens a connection that a voter passes to ServeTunnel.
 	DialVoter func(context.Context) (net.Conn, error)
-	// AppEtcd returns a client of the app etcd, which servers use to discover each other.
+	// AppEtcd returns a client of the etcd cluster that stores app data. Servers use that cluster
+	// to discover each other.
 	AppEtcd func(context.Context) (*clientv3.Client, error)
 	Log     *slog.Logger
 }
@@ -68,12 +71,12 @@ type Mesh struct {
 	secret string
 	usage  usageTable
 	peers  routePeers
-	// warned is the Unix time of the last warning from unavailable.
+	// warned is the Unix time at which the unavailable method last logged a warning.
 	warned atomic.Int64
 
 	mu   sync.Mutex
 	nats *server.Server
-	// options are the options that nats was started with.
+	// options are the options with which the nats-server was started.
 	options *server.Options
 	etcd    *clientv3.Client
 	// stopRoutes closes the listener on Port and the connections that it accepted.
@@ -90,7 +93,8 @@ func NewMesh(o MeshOptions) *Mesh {
 
 // Client identifies a container.
 type Client struct {
-	// InstanceID is the ID of the instance's record. Limits apply per ID.
+	// InstanceID is the ID of the instance's record. All connections with the same InstanceID share
+	// one set of limits.
 	InstanceID string
 	// Account is the only account in which the container can publish and subscribe.
 	Account string
@@ -220,8 +224,8 @@ func (m *Mesh) launch(ctx context.Context) error {
 	}
 	address, port := net.JoinHostPort(m.Address, strconv.Itoa(Port)), &routePort{}
 	o := &server.Options{
-		// nats-server needs a client port to form routes. Connecting to it requires the secret,
-		// which no other process has.
+		// nats-server needs a client port to form routes. No other process can use that port,
+		// because connecting requires a secret that only this process has.
 		ServerName: m.ServerID, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true,
 		MaxPayload: maxPayloadBytes, MaxPending: maxPendingBytes, MaxSubTokens: maxSubjectTokens,
 		NoSystemAccount: true, TrustedKeys: []string{known.trusted}, AccountResolver: known, CustomClientAuthentication: known,
@@ -230,7 +234,8 @@ func (m *Mesh) launch(ctx context.Context) error {
 			Name: m.ClusterID, Host: "127.0.0.1", Port: server.RANDOM_PORT, Advertise: address, NoAdvertise: true, ConnectBackoff: true,
 			TLSConfig: port.observe(m.routeTLS()), TLSTimeout: startTimeout.Seconds(),
 		},
-		// The leaf node port is for local buses. It also requires the secret.
+		// The leaf node port is for the buses on this server. Like the client port, it requires a
+		// secret that only this process has.
 		LeafNode: server.LeafNodeOpts{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoAdvertise: true, Compression: uncompressed},
 	}
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)

@@ -30,8 +30,8 @@ func (p *routePeers) add(state tls.ConnectionState) {
 	p.byPin[hex.EncodeToString(pin[:])] = state
 }
 
-// prune forgets the peers that allow rejects. It returns the remaining peers, or nil if no peer
-// was rejected.
+// prune forgets the peers for which the allow callback returns an error. It returns the remaining
+// peers, or nil if no peer was rejected.
 func (p *routePeers) prune(allow func(tls.ConnectionState) error) server.PinnedCertSet {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -60,7 +60,8 @@ func (m *Mesh) routeTLS() *tls.Config {
 		if err := verify(state); err != nil {
 			return err
 		}
-		// crypto/tls leaves the chains empty on the dialing side, where verify checks them instead.
+		// crypto/tls leaves VerifiedChains empty on the dialing side, where the configuration's own
+		// verification callback checks the chain instead.
 		state.VerifiedChains = [][]*x509.Certificate{state.PeerCertificates[:1]}
 		if err := m.AllowPeer(state); err != nil {
 			return err

@@ -14,8 +14,8 @@ import (
 
 // Limits on the streams and consumers of one account, which a bus keeps in memory.
 const (
-	// streamsPerUnit and consumersPerUnit apply for each memoryUnit of the bus's Go memory limit.
-	// A bus with 256 MiB has one unit.
+	// streamsPerUnit and consumersPerUnit are the numbers of streams and consumers that an account
+	// may create for each memoryUnit of the bus's Go memory limit. A bus with 256 MiB has one unit.
 	streamsPerUnit, consumersPerUnit = 64, 256
 	memoryUnit                       = 200 << 20
 	// subjectsPerUnit and idBytesPerUnit limit the memory that stored messages use; see budget.
@@ -26,7 +26,8 @@ const (
 	maxAckPending, maxWaiting = 4096, 512
 	// maxDefinitionBytes limits the request that defines a stream or consumer, with its headers.
 	maxDefinitionBytes = 16 << 10
-	// maxDefinitionTokens limits all subjects of a definition: each token is a node in a tree.
+	// maxDefinitionTokens limits the total number of tokens in all subjects of a stream or consumer
+	// definition, because the nats-server allocates a tree node for each token.
 	maxDefinitionTokens = 256
 	maxSources          = 32
 	// maxAPISubjectBytes keeps a forwarded request below the nats-server's limit on a protocol line.
@@ -79,7 +80,7 @@ func checkDefinition(subject string, body []byte) (definition, error) {
 	return definition{stream: tokens[2]}, cmp.Or(checkTokens(config.Subjects), checkStream(config))
 }
 
-// checkStream refuses the settings with which a stream would escape the limits on messages.
+// checkStream rejects stream settings that would let a stream bypass the limits on messages.
 func checkStream(config server.StreamConfig) error {
 	if n := config.ConsumerLimits.MaxAckPending; n < 0 || n > maxAckPending { // consumers inherit it
 		return errAckPending
@@ -141,9 +142,9 @@ func checkTokens(subjects []string) error {
 	return nil
 }
 
-// check returns an error if d would exceed the account's quota. inFlight are the account's
-// unanswered requests. The nats-server's own limits do not fit: the consumer limit is per stream
-// and exempts consumers that a client marks as direct.
+// check returns an error if d would exceed the account's quota. inFlight holds the account's
+// unanswered requests. The nats-server's own limits cannot be used for this, because its consumer
+// limit is per stream and exempts consumers that a client marks as direct.
 func (q quota) check(s *server.Server, accountKey string, d definition, inFlight []definition) error {
 	account, err := s.LookupAccount(accountKey)
 	if err != nil {

@@ -19,8 +19,9 @@ var errNoConnect = errors.New("invalid NATS handshake: the first line is not a C
 // connectOptions are the fields of a CONNECT line.
 type connectOptions map[string]any
 
-// splice copies from upstream to the client while send copies in the other direction. When either
-// direction or ctx ends, splice closes both connections and returns the error of send.
+// splice copies from upstream to the client while the send callback copies in the other direction.
+// When either direction or ctx ends, splice closes both connections and returns the callback's
+// error.
 func splice(ctx context.Context, client, upstream io.ReadWriteCloser, send func() error) error {
 	closeBoth := func() { _ = client.Close(); _ = upstream.Close() }
 	defer context.AfterFunc(ctx, closeBoth)()
@@ -70,8 +71,9 @@ func rewriteConnect(line []byte, rewrite func(connectOptions)) ([]byte, error) {
 	return fmt.Appendf(nil, "CONNECT %s\r\n", text), nil
 }
 
-// asClient authenticates a container as one account. It keeps only the options that are known to
-// be harmless, because encoding/json also accepts other spellings of "user".
+// asClient returns a function that rewrites a container's CONNECT options to authenticate it as one
+// account. The function keeps only the options that are known to be harmless. Overwriting "user"
+// would not be enough, because encoding/json also accepts other spellings of that key.
 func (m *Mesh) asClient(accountKey string) func(connectOptions) {
 	harmless := []string{"verbose", "pedantic", "echo", "name", "lang", "version", "protocol", "headers", "no_responders"}
 	return func(o connectOptions) {
@@ -80,7 +82,8 @@ func (m *Mesh) asClient(accountKey string) func(connectOptions) {
 	}
 }
 
-// asLeaf authenticates a bus as the account that it names. A bus serves all accounts.
+// asLeaf authenticates a bus's connection as whichever account the bus requests, because a bus
+// serves all accounts.
 func (m *Mesh) asLeaf(o connectOptions) {
 	accountKey, _ := o["user"].(string)
 	delete(o, "auth_token")

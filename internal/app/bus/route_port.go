@@ -13,8 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
-// routePort relays connections from the mesh port to the nats-server, which listens on loopback
-// because it cannot limit unauthenticated connections. TLS passes through unchanged.
+// routePort relays connections from the mesh port to the nats-server. The nats-server itself
+// listens only on loopback, because it cannot limit unauthenticated connections. TLS passes through
+// the relay unchanged.
 type routePort struct {
 	// plaintext is set if routes do not use TLS.
 	plaintext bool
@@ -22,8 +23,8 @@ type routePort struct {
 	relayed sync.Map
 }
 
-// observe returns a configuration for the nats-server that notes which relayed connections have
-// presented an acceptable certificate.
+// observe returns a TLS configuration for the nats-server. The configuration records which relayed
+// connections have presented an acceptable certificate.
 func (p *routePort) observe(config *tls.Config) *tls.Config {
 	if config == nil {
 		p.plaintext = true

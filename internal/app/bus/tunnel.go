@@ -10,9 +10,10 @@ import (
 	"time"
 )
 
-// A route between two nats-servers carries every account, so a confined server has no route and
-// no nats-server. It tunnels each connection of a container to a voter, which derives the account
-// from its own catalog (docs/decisions/0069).
+// A route between two nats-servers carries the messages of every account, which a confined server
+// must not see. A confined server therefore has no route and no nats-server. It tunnels each
+// container's connections to a voter, which looks up the account in its own catalog
+// (docs/decisions/0069).
 
 // ALPN identifies the tunnel on the data port. The client sends an instance ID and a newline; the
 // NATS client protocol follows.
@@ -23,8 +24,9 @@ const (
 	headerTimeout = 10 * time.Second
 )
 
-// AccountLookup returns the account of an instance that is assigned to the peer of a tunnel, or ""
-// for any other instance. changed is closed when the result may have changed.
+// AccountLookup returns an instance's NATS account if the instance is assigned to the server at the
+// other end of a tunnel, and "" otherwise. The returned channel is closed when the result may have
+// changed.
 type AccountLookup func(ctx context.Context, instanceID string) (account string, changed <-chan struct{})
 
 // forward tunnels a container's connection to a voter.

@@ -62,7 +62,8 @@ func (c *Container) Signal(ctx context.Context, name string) error {
 	return err
 }
 
-// Grow expands the volume mounted from source (a Mount's Source) to its new size in bytes.
+// Grow expands a mounted volume to its new size in bytes. The source argument identifies the volume
+// by its Mount's Source.
 func (c *Container) Grow(ctx context.Context, source string, bytes int64) error {
 	_, err := c.call(ctx, request{Op: opGrow, Volume: source, Bytes: bytes})
 	return err

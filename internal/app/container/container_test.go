@@ -55,8 +55,8 @@ type host struct {
 	processes *proc.Processes
 	limits    bool // whether memory limits are supported
 	dir, root string
-	// groups is the name of the cgroup tree. killSupervisor simulates the supervisor's death as the
-	// kernel sees it.
+	// The groups field is the name of the cgroup tree. killSupervisor simulates the effects that
+	// the supervisor's death has in the kernel.
 	groups         string
 	killSupervisor func()
 }

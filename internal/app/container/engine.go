@@ -17,8 +17,8 @@ import (
 type Options struct {
 	// Runner runs the shims. It must run no other processes.
 	Runner proc.Runner
-	// Shim is the command that calls [RunShim], with any arguments that precede those of RunShim,
-	// as returned by helpers.Shim.
+	// Shim is the command line of a process that calls [RunShim], as returned by helpers.Shim.
+	// RunShim's own arguments are appended to it.
 	Shim []string
 	// Setup is the command that calls setup.Run, in the same form as Shim.
 	Setup []string
@@ -79,7 +79,8 @@ func (e *Engine) Create(ctx context.Context, s Spec) (*Container, error) {
 		err = errKilledEarly
 	}
 	if err != nil {
-		// The outcome is unknown, so the container may be running anyway.
+		// It is unknown whether the start succeeded, so the container might be running despite the
+		// error.
 		late, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()
 		return nil, errors.Join(err, e.opts.Runner.Kill(late, s.ID))

@@ -86,7 +86,8 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 // execStreams connects a command's standard streams to those of the caller.
 type execStreams struct {
 	opts ExecOptions
-	// ours holds the local ends of the pipes, or the terminal. theirs holds the command's ends.
+	// The ours field holds this process's ends of the pipes, or the terminal. The theirs field
+	// holds the command's ends.
 	ours, theirs []*os.File
 	outputs      sync.WaitGroup
 	helpers      sync.WaitGroup
@@ -137,8 +138,8 @@ func copyOutput(from *os.File, to io.Writer) {
 // errNoTerminal indicates that the shim did not send the requested terminal.
 var errNoTerminal = errors.New("no terminal was allocated for the process")
 
-// terminal connects the caller's streams to a terminal. Input and window size changes go to
-// terminal, and output is read from outputFile.
+// terminal connects the caller's streams to a terminal. Input and window size changes are written
+// to the first file, and output is read from the second.
 func (p *execStreams) terminal(terminal, outputFile *os.File) error {
 	defer link.CloseAll([]*os.File{terminal, outputFile})
 	in, err := pollable(terminal)

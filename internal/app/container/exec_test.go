@@ -113,8 +113,8 @@ func TestTerminal(t *testing.T) {
 func TestExecEnds(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell("sleep 3600"))
-	// Each call passes a different duration so that its sleep process can be identified, because
-	// the first one outlives its shell.
+	// Each call passes a different duration so that its sleep process can be identified. This is
+	// needed because the sleep process of the first call outlives its shell.
 	run := func(ctx context.Context, seconds string) chan error {
 		ended := make(chan error, 1)
 		go func() {

@@ -36,7 +36,7 @@ func withHosts(s *Spec) []File {
 	return append(s.Files[:len(s.Files):len(s.Files)], File{Target: hosts, Data: []byte(localhost)})
 }
 
-// placedFiles indexes the files that the setup helper has mounted by target path.
+// placedFiles returns the files that the setup helper has mounted, keyed by target path.
 func placedFiles(files []File) map[string]*placedFile {
 	placed := map[string]*placedFile{}
 	for i, f := range files {

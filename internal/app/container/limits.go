@@ -11,10 +11,10 @@ const (
 	DefaultLayerBytes = 1 << 30
 	// DefaultPidsLimit is the default limit on a container's processes and threads.
 	DefaultPidsLimit = 2048
-	// helperTasks and volumeTasks are added to the cgroup's pids limit. helperTasks covers the
-	// threads of the shim, the setup helper and runc. volumeTasks is added once for each mount, for
-	// the process that may serve it. With cgroup v1, all these processes share the container's pids
-	// cgroup.
+	// helperTasks and volumeTasks are added to the cgroup's pids limit, because with cgroup v1 the
+	// helper processes share the container's pids cgroup. helperTasks covers the threads of the
+	// shim, the setup helper and runc. volumeTasks is added once for each mount, and covers the
+	// process that may be needed to serve that volume.
 	helperTasks, volumeTasks = 64, 32
 )
 

@@ -57,8 +57,8 @@ type response struct {
 	Exit   *Exit  `json:"exit,omitempty"`
 }
 
-// withShortPath calls do with a path to dir/name that fits in a socket address, however long dir
-// is.
+// withShortPath passes its callback a path to dir/name that is short enough for a Unix socket
+// address, even if dir is long.
 func withShortPath(dir, name string, do func(path string) error) error {
 	d, err := os.Open(dir)
 	if err != nil {

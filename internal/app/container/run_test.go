@@ -107,8 +107,8 @@ func pids(t *testing.T, text string) []int {
 	return found
 }
 
-// When the shim is killed, or the supervisor kills everything as it does when the lease ends, no
-// process of the container survives, even one that left its session. Nothing is left on the host.
+// No process of the container survives, even one that left its session, when the shim is killed or
+// when the supervisor kills all workloads as it does on lease expiry. Nothing is left on the host.
 func TestExitsWithShim(t *testing.T) {
 	h := newHost(t)
 	mark := fmt.Sprint(3600 + os.Getpid())
@@ -330,7 +330,8 @@ func TestUpdateFiles(t *testing.T) {
 	}
 }
 
-// A relay port forwards to a host socket, even after a daemon restart has replaced the socket.
+// A container's forwarded TCP port still reaches its unix socket on the host after a daemon restart
+// has replaced the socket.
 func TestRelay(t *testing.T) {
 	h := newHost(t)
 	socket := filepath.Join(t.TempDir(), "s.sock")

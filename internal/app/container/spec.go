@@ -33,7 +33,8 @@ type Spec struct {
 	User string `json:"user,omitempty"`
 	// Hostname defaults to the ID.
 	Hostname string `json:"hostname,omitempty"`
-	// ReadOnly restricts writes to the mounts, /dev/shm and /tmp.
+	// ReadOnly makes the root file system read-only. The container can then write only to its
+	// mounts, /dev/shm and /tmp.
 	ReadOnly bool    `json:"read_only,omitempty"`
 	Mounts   []Mount `json:"mounts,omitempty"`
 	// Files are injected in addition to the image's files, for example as configuration. Neither
@@ -50,7 +51,8 @@ type Spec struct {
 	PidsLimit uint32 `json:"pids_limit,omitempty"`
 	// Health is the health check. If it is nil, the container is healthy as soon as it runs.
 	Health *Health `json:"health,omitempty"`
-	// Terminal gives the main process a terminal, to which Exec without Args attaches.
+	// Terminal gives the main process a terminal. An Exec call with empty Args attaches to that
+	// terminal.
 	Terminal bool `json:"terminal,omitempty"`
 	// StopSignal is the signal that asks the container to exit. It defaults to SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty"`
@@ -148,7 +150,7 @@ const (
 type Exit struct {
 	// Code is the main process's exit code, or 128 plus the number of the signal that killed it.
 	Code int `json:"code"`
-	// Signal is the name of that signal, such as SIGKILL, or empty.
+	// Signal is the name of the signal that killed the main process, such as SIGKILL, or empty.
 	Signal string `json:"signal,omitempty"`
 	// OutOfMemory is true if a process in the container was OOM-killed.
 	OutOfMemory bool `json:"out_of_memory,omitempty"`

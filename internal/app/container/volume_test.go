@@ -97,7 +97,8 @@ func TestShimKilledWithVolume(t *testing.T) {
 	}
 }
 
-// The next supervisor cleans up the containers of a killed one, even if their volumes are stalled.
+// After a supervisor is killed, the next supervisor cleans up its containers, even if their volumes
+// are stalled.
 func TestSupervisorKilledWithVolume(t *testing.T) {
 	h := newHost(t)
 	device, socket := newVolume(t)

@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// A container's interface gets its address and default route. No thread of this process stays in
-// the container's network namespace, which would leak the namespace.
+// A container's interface gets its address and default route. No thread of this process may stay in
+// the container's network namespace, because such a thread would leak the namespace.
 func TestAttachNIC(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("creating network namespaces requires root")

@@ -45,8 +45,8 @@ const (
 	backdate = time.Hour
 )
 
-// CA signs certificates for all apps in a cluster. It is not stored: every server that may vote
-// derives the same CA.
+// CA signs certificates for all apps in a cluster. The CA is not stored: every server with the vote
+// role derives the same one.
 type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -136,8 +136,9 @@ func (a *CA) Renew(dir string, o Owner, now time.Time) (next time.Time, err erro
 	return RenewWith(dir, now, func(publicKey []byte) (Signed, error) { return a.Sign(o, publicKey, now) })
 }
 
-// RenewWith writes a new certificate from sign into an instance's directory, and returns the time
-// of the next renewal. It keeps an existing private key, so that key and certificate always match.
+// RenewWith calls the sign function to get a new certificate, writes it into an instance's
+// directory, and returns the time of the next renewal. It keeps an existing private key, so that
+// key and certificate always match.
 func RenewWith(dir string, now time.Time, sign func(publicKey []byte) (Signed, error)) (next time.Time, err error) {
 	key, err := loadOrCreateKey(filepath.Join(dir, KeyFile))
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// claimTable tracks the tasks that an instance has claimed, and their time limits. If this process
-// exits, the tasks are released when the instance's session expires.
+// claimTable tracks the queue tasks that an instance has claimed, and their time limits. If the
+// daemon exits, the tasks are released when the instance's etcd lease expires.
 type claimTable struct {
 	mu  sync.Mutex
 	all map[taskClaim]claimTimer

@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
-// maxElements limits the messages and list elements of a request, because MaxInputBytes alone does
-// not bound its decoded size. It is high enough for a transaction with the most operations that the
-// app etcd accepts.
+// maxElements limits the number of nested messages and list elements in a request, because
+// MaxInputBytes alone does not bound the request's decoded size. The limit is high enough for the
+// largest transaction that the apps' etcd accepts.
 const maxElements protolimit.Elements = 1536
 
 // boundedJSON applies maxElements to requests to the JSON gateway. Keys and values are in base64,

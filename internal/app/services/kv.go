@@ -206,7 +206,8 @@ func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
 	return all, nil
 }
 
-// writeSnapshot writes the keys from first to end, page by page, and returns their revision.
+// writeSnapshot writes the keys in the given range to the stream, page by page, and returns the
+// revision at which they were read.
 func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end string) (revision int64, err error) {
 	for {
 		res, err := d.getPage(ctx, first, maxListed, clientv3.WithRange(end), clientv3.WithRev(revision))
@@ -221,8 +222,8 @@ func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end
 	}
 }
 
-// writeEntries writes one line for each key. The size of all keys counts toward the container's
-// backlog of unread output until the last key is written.
+// writeEntries writes one line for each key. Until the last key is written, the total size of the
+// entries counts toward the amount of output that the container has not yet read.
 func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue) error {
 	var size int64
 	for _, kv := range kvs {

@@ -20,11 +20,11 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// The daemon serves the socket, so a container's memory limit does not cover its requests. These
-// limits, and those in internal/cluster/appetcd, bound the daemon's memory instead
-// (docs/decisions/0069).
+// The daemon serves the services socket, so the memory for a container's requests is not covered by
+// that container's memory limit. These limits, and those in internal/cluster/appetcd, bound the
+// daemon's memory instead (docs/decisions/0069).
 const (
-	// MaxConnections is the number of connections that one container may have open.
+	// MaxConnections is the maximum number of open connections per container.
 	MaxConnections = 256
 	// MaxRequests limits one container's requests in progress, including held locks and watch
 	// streams.
@@ -117,8 +117,8 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// reject answers in the client's protocol. Writing blocks if the client does not read, so the
-// rejections in progress are limited too.
+// reject sends an error response in the client's protocol. Writing blocks if the client does not
+// read, so the number of concurrent rejections is also limited.
 func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p httpError) {
 	if !l.rejections.TryAdd(1, maxRejections) {
 		panic(http.ErrAbortHandler) // the documented way to reset a request
@@ -209,7 +209,7 @@ func (s releasingStream) RecvMsg(m any) error {
 	return err
 }
 
-// backlogWriter counts a write as unread output for as long as it blocks.
+// backlogWriter counts the bytes of a blocked write as output that the client has not yet read.
 type backlogWriter struct {
 	http.ResponseWriter
 	backlog *appetcd.Gauge

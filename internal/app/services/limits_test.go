@@ -184,8 +184,8 @@ func testInputLimit(t *testing.T, s *socket) {
 		unfinished = append(unfinished, s.send(fmt.Sprintf("PUT /kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", size, make([]byte, size-1))))
 	}
 	put := func() int { code, _, _ := s.request("PUT", "/kv/b", strings.Repeat("x", 100)); return code }
-	// An upload can be rejected because the small PUT is in progress at the same time, so add
-	// uploads until the PUT itself is rejected.
+	// The test's small PUT request also counts toward the input limit, so it can cause a concurrent
+	// upload to be rejected. Keep adding uploads until the PUT itself is rejected.
 	eventually(t, "unfinished uploads use up the budget", func() bool {
 		if put() == http.StatusTooManyRequests {
 			return true

@@ -19,9 +19,9 @@ import (
 const (
 	lockPrefix   = "lock/"
 	leaderPrefix = "leader/"
-	// heartbeatInterval is how often a lock holder is sent an empty line. In a shell pipeline, curl
-	// notices that its reader has exited only when it writes. The heartbeat makes curl exit then,
-	// which releases the lock.
+	// heartbeatInterval is how often a lock holder is sent an empty line. When curl holds a lock in
+	// a shell pipeline, it notices that the next command has exited only when it writes to the
+	// pipe. The heartbeat forces such a write, so curl exits and the lock is released.
 	heartbeatInterval = time.Second
 )
 
@@ -159,8 +159,8 @@ func (d *backend) await(ctx context.Context, prefix, key string, number int64, t
 	}
 }
 
-// checkStillQueued verifies that key still exists, so that no other waiter can have acquired the
-// lock.
+// checkStillQueued verifies that the caller's key is still in the lock's queue. If it is, no other
+// waiter can have acquired the lock.
 func (d *backend) checkStillQueued(ctx context.Context, key string, number int64) error {
 	res, err := d.internal.Get(ctx, key, clientv3.WithKeysOnly())
 	if err == nil && (len(res.Kvs) == 0 || res.Kvs[0].CreateRevision != number) {

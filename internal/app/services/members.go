@@ -55,7 +55,8 @@ func (d *backend) members(ctx context.Context) (any, int64, error) {
 	return list, res.Header.Revision, nil
 }
 
-// follow streams the result of read, initially and whenever it changes.
+// follow calls the "read" function and streams its result, initially and whenever the result
+// changes.
 func (d *backend) follow(w http.ResponseWriter, r *http.Request, prefix string, read func(context.Context) (any, int64, error)) error {
 	ctx, out, last := r.Context(), jsonStream{w: w}, ""
 	for {
@@ -84,7 +85,7 @@ func (d *backend) awaitChange(ctx context.Context, key string, revision int64, o
 	return d.awaitEvent(ctx, key, revision, func(*clientv3.Event) bool { return true }, options...)
 }
 
-// awaitEvent is like awaitChange, but waits only for events that match awaited.
+// awaitEvent is like awaitChange, but waits only for events that satisfy the "awaited" predicate.
 func (d *backend) awaitEvent(
 	ctx context.Context, key string, revision int64, awaited func(*clientv3.Event) bool, options ...clientv3.OpOption,
 ) error {

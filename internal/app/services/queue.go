@@ -27,17 +27,18 @@ const (
 	// taskPageSize is the number of tasks listed at once. A worker picks at random among up to
 	// maxCandidates unclaimed tasks, so that workers do not all contend for the same one.
 	taskPageSize, maxCandidates = 256, 16
-	// smallResult is the size, in bytes, up to which a result uses no more space than the task that
-	// it replaces. Such a result is stored even if the app is over its quota; otherwise an overfull
-	// queue could never drain.
+	// smallResult is the largest size, in bytes, at which a job's result uses no more space than
+	// the task that it replaces. Such a result is stored even if the app is over its quota;
+	// otherwise an overfull queue could never drain.
 	smallResult = 128
 )
 
-// queue is one of an app's queues, or its jobs of one name.
+// queue represents one of an app's task queues, or all of the app's jobs that share a name.
 type queue struct {
 	// path is the queue's URL path, and prefix is its key prefix.
 	path, prefix string
-	// results is true if results are stored until they are deleted.
+	// results is true if the queue keeps the result of each completed task until a client deletes
+	// it.
 	results bool
 }
 

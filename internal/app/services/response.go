@@ -80,7 +80,8 @@ func toHTTPError(err error) httpError {
 	return httpError{http.StatusInternalServerError, err.Error()}
 }
 
-// unavailable reports whether the app etcd was unreachable or had no leader.
+// unavailable reports whether err means that the etcd cluster for app data was unreachable or had
+// no leader.
 func unavailable(err error) bool {
 	var known rpctypes.EtcdError
 	if errors.As(rpctypes.Error(err), &known) {

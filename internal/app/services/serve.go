@@ -30,7 +30,8 @@ const (
 // Server serves cluster services to instances. It uses no resources for an instance until the first
 // request.
 type Server struct {
-	// AppEtcd returns a client of the app etcd, waiting until one is available.
+	// AppEtcd returns a client of the etcd cluster that stores app data, waiting until one is
+	// available.
 	AppEtcd func(context.Context) (*clientv3.Client, error)
 	Log     *slog.Logger
 }
@@ -83,22 +84,25 @@ type service struct {
 	server   *Server
 	instance Instance
 	running  context.Context // done when the instance exits
-	// requests is read-locked by each request. tasks tracks the instance's background goroutines.
+	// requests is a mutex that each request in progress holds for reading. The "tasks" field tracks
+	// the instance's background goroutines.
 	requests sync.RWMutex
 	tasks    sync.WaitGroup
 
-	// opening is a lock that is held during the first connection to the app etcd.
+	// opening is a lock that is held while the first connection to the apps' etcd is being
+	// established.
 	opening chan struct{}
 	opened  *backend
 	gateway gateway
 }
 
-// backend is an instance's connection to the app etcd, created on its first request.
+// backend is an instance's connection to the etcd cluster that stores app data. It is created on
+// the instance's first request.
 type backend struct {
 	*service
-	// keys is the client for the app's own keys. internal and metered are clients for the keys that
-	// implement locks and queues. internal ignores the app's storage quota. metered enforces the
-	// quota, and is used for writes that add data.
+	// keys is the etcd client for the app's own keys. The other two clients are for the keys that
+	// implement locks and queues: "internal" ignores the app's storage quota, while "metered"
+	// enforces the quota and is used for writes that add data.
 	keys, internal, metered *clientv3.Client
 	etcd                    http.Handler
 	backlog                 *appetcd.Gauge

@@ -36,7 +36,7 @@ const (
 // or its server fails. Everything that the instance holds is released with it.
 type session struct {
 	lease clientv3.LeaseID
-	// ctx is canceled before the lease can have expired in etcd.
+	// ctx is canceled before the earliest time at which the session's lease could expire in etcd.
 	ctx    context.Context
 	cancel context.CancelFunc
 }
@@ -125,8 +125,8 @@ func (d *backend) memberJSON() string {
 	return string(b)
 }
 
-// renew renews a session's lease until the lease may have expired, counting from when the last
-// successful renewal was sent.
+// renew keeps renewing a session's lease. It gives up once the lease may have expired, which it
+// measures from the time that the last successful renewal was sent.
 func (d *backend) renew(ctx context.Context, l *session, until time.Duration) {
 	for pause := renewInterval; ; {
 		if backoff.Sleep(ctx, min(pause, until-boottime.Now())) != nil || boottime.Now() >= until {
@@ -159,8 +159,8 @@ func (d *backend) revoke(l *session) {
 	}
 }
 
-// drop deletes a session's key in the background if the conditions hold. It retries until it
-// succeeds or the session ends, which also deletes the key.
+// drop deletes one of a session's keys in the background if the conditions hold. It retries until
+// it succeeds or the session ends. Ending the session deletes the key anyway.
 func (d *backend) drop(l *session, key string, conditions ...clientv3.Cmp) {
 	d.tasks.Go(func() {
 		for !l.expired() {

@@ -80,7 +80,8 @@ func (e *Etcd) Client(names ...string) *clientv3.Client {
 			grpc.WithContextDialer(e.dial),
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff: backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 100 * time.Millisecond},
-				// Without this, the backoff delay is also used as the connect timeout.
+				// Without MinConnectTimeout, gRPC also uses the backoff delay as the connect
+				// timeout.
 				MinConnectTimeout: 10 * time.Second,
 			}),
 		},

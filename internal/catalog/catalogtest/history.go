@@ -7,8 +7,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// These types model one key as a register that is read, and written by compare-and-swap on the
-// revision that was read.
+// These types model one key as a register. A client reads the register, and writes it with a
+// compare-and-swap on the revision that it read.
 type (
 	// Input is a client's request.
 	Input struct {

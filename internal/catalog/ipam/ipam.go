@@ -20,8 +20,8 @@ var ErrExhausted = errors.New("address pool is exhausted")
 // on every server, so a guest's default route stays valid after the guest moves.
 var LinkLocalGateway = netip.MustParseAddr("fe80::1")
 
-// reserved is the number of leading addresses in a subnet that machines cannot use: the network
-// address and the gateway.
+// reserved is the number of addresses at the start of a subnet that machines cannot use: the
+// network address and the gateway.
 const reserved = 2
 
 // These are the limits on a subnet's prefix length.
@@ -75,8 +75,8 @@ func Check(p netip.Prefix, a netip.Addr) error {
 }
 
 // Free returns an address that is not taken, or ErrExhausted if there is none. The search starts at
-// an offset derived from the owner's name, so concurrent allocations rarely collide and a recently
-// released address is rarely reused immediately.
+// an offset derived from the name of the address's future owner. Concurrent allocations therefore
+// rarely collide, and a released address is rarely reused immediately.
 func Free(p netip.Prefix, owner string, taken func(netip.Addr) bool) (netip.Addr, error) {
 	a, found := search(nth(p, reserved), hosts(p), owner, taken)
 	if !found {
@@ -85,8 +85,8 @@ func Free(p netip.Prefix, owner string, taken func(netip.Addr) bool) (netip.Addr
 	return a, nil
 }
 
-// FreeSubnet returns a subnet with the given prefix length that is inside within and overlaps none
-// of others. It returns ErrExhausted if there is none.
+// FreeSubnet returns a subnet with the given prefix length that lies inside the prefix "within" and
+// overlaps no subnet in "others". It returns ErrExhausted if there is none.
 func FreeSubnet(within netip.Prefix, length int, others []netip.Prefix) (netip.Prefix, error) {
 	step := uint64(1) << (within.Addr().BitLen() - length)
 	for i := range uint64(1) << (length - within.Bits()) {
@@ -107,7 +107,8 @@ func UniqueLocal(seed string) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), 64)
 }
 
-// Overlapping returns the index of the first of others that overlaps p, or -1 if none does.
+// Overlapping returns the index of the first subnet in the list that overlaps p, or -1 if none
+// does.
 func Overlapping(p netip.Prefix, others []netip.Prefix) int {
 	for i, o := range others {
 		if p.Overlaps(o) {

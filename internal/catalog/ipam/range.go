@@ -45,7 +45,8 @@ func (r Range) Free(owner string, taken func(netip.Addr) bool) (netip.Addr, erro
 	return a, nil
 }
 
-// search returns a free address among the n addresses starting at first. See Free.
+// search returns a free address among n consecutive addresses, starting at the given address. See
+// Free.
 func search(first netip.Addr, n uint64, owner string, taken func(netip.Addr) bool) (netip.Addr, bool) {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(owner)) // never fails

@@ -73,7 +73,8 @@ func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients [
 	return waits
 }
 
-// clientsWithout returns the clients that have a valid certificate, but none from the given CA.
+// clientsWithout returns the clients that have a valid certificate, but no certificate issued by
+// the given CA.
 func clientsWithout(clients []*argonv1.ClientCertificate, ca string, now time.Time) []string {
 	has := map[string]bool{}
 	for _, c := range clients {

@@ -25,7 +25,7 @@ func SetCapability(s *argonv1.Server, c argonv1.Capability, supported bool) {
 	s.Capabilities = withMember(s.GetCapabilities(), c, supported)
 }
 
-// withMember returns a sorted copy of set that contains v if and only if member is true.
+// withMember returns a sorted copy of set, with v added if "member" is true and removed otherwise.
 func withMember[T cmp.Ordered](set []T, v T, member bool) []T {
 	next := slices.DeleteFunc(slices.Clone(set), func(e T) bool { return e == v })
 	if member {

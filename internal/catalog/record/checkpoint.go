@@ -17,7 +17,8 @@ func ForSuspend(c *argonv1.Checkpoint) bool {
 	return c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND
 }
 
-// DesiredFor returns the desired state that a machine must have for a checkpoint to be taken.
+// DesiredFor returns the desired state that a machine must be in while the given checkpoint is
+// taken.
 func DesiredFor(c *argonv1.Checkpoint) argonv1.DesiredState {
 	if ForSuspend(c) {
 		return argonv1.DesiredState_DESIRED_STATE_SUSPENDED

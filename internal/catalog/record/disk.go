@@ -147,8 +147,9 @@ func MayStay(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 	return MayHold(s, v.GetStorage()) && onMatchingDisk(s, r, func(d *argonv1.Disk) bool { return AcceptsReplicas(d, v.GetStorage()) })
 }
 
-// OnlyInParent reports whether a volume is a clone that has no replica yet. Its first replicas can
-// be created only on disks that have its snapshot, regardless of its storage requirements.
+// OnlyInParent reports whether a volume is a clone that has no replica yet. Such a clone's first
+// replicas can be created only on disks that hold its base snapshot, regardless of the clone's
+// storage requirements.
 func OnlyInParent(v *argonv1.Volume) bool {
 	return v.GetEpoch() == 0 && v.GetBase().GetVolumeId() != "" && !AnyInSync(v)
 }

@@ -8,8 +8,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Sides returns the two sides of a firewall rule: the machines in its network that it applies to,
-// and their peers.
+// Sides returns the two sides of a firewall rule. The first selects the machines in the rule's
+// network to which the rule applies, and the second selects their peers.
 func Sides(s *argonv1.FirewallRuleSpec) (machines, others []*argonv1.FirewallPeer) {
 	if s.GetEgress() {
 		return s.GetFrom(), s.GetTo()

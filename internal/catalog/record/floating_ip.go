@@ -7,9 +7,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// FloatingIPBackend returns the interface and private address of a machine to which a floating IP
-// is forwarded: the machine's first address of the same family. The interface is nil if there is no
-// such address, as in networks without address management.
+// FloatingIPBackend returns the interface and private address to which a floating IP is forwarded.
+// That address is the machine's first one in the same address family as the floating IP. The
+// interface is nil if there is no such address, as in networks without address management.
 func FloatingIPBackend(outside netip.Addr, m *argonv1.Machine) (*argonv1.NetworkInterface, netip.Addr) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		for _, text := range i.GetAddresses() {
@@ -22,7 +22,7 @@ func FloatingIPBackend(outside netip.Addr, m *argonv1.Machine) (*argonv1.Network
 }
 
 // TargetsOverlap reports whether two floating IP targets include the same port of the same machine.
-// Traffic from that port could then be translated to either address.
+// Traffic from that port would be ambiguous, because NAT could translate it to either floating IP.
 func TargetsOverlap(a, b *argonv1.FloatingIPTarget) bool {
 	same := func(p *argonv1.FloatingIPPort) bool {
 		return slices.ContainsFunc(b.GetPorts(), func(q *argonv1.FloatingIPPort) bool { return p.GetPort() == q.GetPort() && p.GetUdp() == q.GetUdp() })

@@ -77,9 +77,9 @@ func EffectiveHardware(m *argonv1.Machine) *argonv1.Hardware {
 	return h
 }
 
-// AsStarted returns the machine as its guest is currently running, without changes that are in
-// progress or pending a restart. A new guest that takes over this guest's memory must have the same
-// hardware.
+// AsStarted returns a machine record that describes the guest as it is currently running. It omits
+// changes that are in progress or that await a restart, because a new guest that takes over this
+// guest's memory must have the same hardware.
 func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m
@@ -107,8 +107,8 @@ func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	return m
 }
 
-// HardwareAt returns the hardware of a guest that resumes from a checkpoint of this machine, or of
-// the machine it was cloned from.
+// HardwareAt returns the hardware that m's guest has when it resumes from checkpoint c. The
+// checkpoint belongs to m, or to the machine from which m was cloned.
 func HardwareAt(m *argonv1.Machine, c *argonv1.Checkpoint) *argonv1.Hardware {
 	h := EffectiveHardware(c.GetMachine())
 	if c.GetMachineId() == m.GetMeta().GetId() {
@@ -155,8 +155,8 @@ func PendingChange(m *argonv1.Machine) Change {
 	return c
 }
 
-// EndDetaching removes the disks that were being detached from the record of a machine whose guest
-// no longer exists.
+// EndDetaching completes any pending disk detachments by removing those disks from the machine's
+// record. It is for a machine whose guest no longer exists.
 func EndDetaching(m *argonv1.Machine) {
 	m.Spec.VolumeIds, m.Run.Detaching = DesiredDisks(m), nil
 }

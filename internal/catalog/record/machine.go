@@ -39,7 +39,8 @@ func Healthy(m *argonv1.Machine) bool {
 	return Running(m) && !m.GetStatus().GetUnhealthy() && !Leaving(m.GetAssignment())
 }
 
-// GuestIn reports whether a machine in the given state has a guest, even a paused one.
+// GuestIn reports whether a machine in the given state has a guest in the hypervisor, running or
+// paused.
 func GuestIn(s argonv1.MachineState) bool {
 	switch s {
 	case argonv1.MachineState_MACHINE_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_PAUSED,
@@ -90,7 +91,7 @@ func ToSuspend(m *argonv1.Machine) bool {
 	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 }
 
-// KeepsMemory reports whether a machine will resume from saved memory, so that its hardware must
+// KeepsMemory reports whether a machine will resume from saved memory. If so, its hardware must
 // stay consistent with that memory.
 func KeepsMemory(m *argonv1.Machine) bool { return ToSuspend(m) || m.GetRun().GetResume() != nil }
 
@@ -106,9 +107,10 @@ func DesiredHere(m *argonv1.Machine) argonv1.DesiredState {
 	return m.GetRun().GetDesired()
 }
 
-// NextGeneration returns the generation ID for a machine that resumes from a checkpoint. It returns
-// fresh, which must be an unused ID. If the machine had no generation ID at the checkpoint, it
-// returns "", because the saved guest has no generation ID device.
+// NextGeneration returns the VM generation ID for a machine that resumes from a checkpoint. It
+// normally returns the argument "fresh", which must be an unused ID. If the machine had no
+// generation ID at the checkpoint, it returns "", because the saved guest has no generation ID
+// device.
 func NextGeneration(was *argonv1.Machine, fresh string) string {
 	if was.GetRun().GetGenerationId() == "" {
 		return ""

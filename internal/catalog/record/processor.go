@@ -9,8 +9,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file chooses the CPU features exposed to KVM guests so that they can be live-migrated. A
-// guest detects CPU features once, and crashes on a host that lacks some of them.
+// This file chooses the CPU features exposed to KVM guests so that the guests can be live-migrated.
+// A guest detects CPU features only once, so it crashes if it moves to a host that lacks some of
+// them.
 
 const (
 	cpuLevelHost = argonv1.CpuLevel_CPU_LEVEL_HOST
@@ -18,9 +19,10 @@ const (
 	maxCPULevel  = argonv1.CpuLevel_CPU_LEVEL_V4
 )
 
-// ProcessorModels returns the named CPU models that guests can use, with their levels. Unlike a
-// level, a model tells the guest which CPU vulnerability mitigations it does not need. A model
-// works only on CPUs from the same vendor and of the same or a later generation.
+// ProcessorModels returns the named CPU models that guests can use, each with its CPU feature
+// level. Unlike a feature level alone, a model tells the guest which CPU vulnerability mitigations
+// it does not need. A model works only on CPUs from the same vendor and of the same or a later
+// generation.
 func ProcessorModels() map[string]argonv1.CpuLevel {
 	const v2, v3, v4 = argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3, argonv1.CpuLevel_CPU_LEVEL_V4
 	return map[string]argonv1.CpuLevel{
@@ -30,8 +32,8 @@ func ProcessorModels() map[string]argonv1.CpuLevel {
 	}
 }
 
-// ConfiguredCPULevel returns the guest CPU level that the settings specify, directly or through a
-// model. It returns unspecified if they specify none.
+// ConfiguredCPULevel returns the CPU feature level that the settings specify for guests, directly
+// or through a CPU model. It returns the enum's unspecified value if they specify neither.
 func ConfiguredCPULevel(s *argonv1.Settings) argonv1.CpuLevel {
 	if model := s.GetCpuModel(); model != "" {
 		return cmp.Or(ProcessorModels()[model], s.GetCpuLevel())
@@ -39,8 +41,8 @@ func ConfiguredCPULevel(s *argonv1.Settings) argonv1.CpuLevel {
 	return s.GetCpuLevel()
 }
 
-// ProcessorBelow reports whether a server is known to offer KVM guests less than the given CPU
-// level.
+// ProcessorBelow reports whether the CPU feature level that a server offers to KVM guests is known
+// to be lower than the given level.
 func ProcessorBelow(s *argonv1.Server, level argonv1.CpuLevel) bool {
 	return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetCpuLevel() >= minCPULevel && s.GetCpuLevel() < level
 }
@@ -60,7 +62,7 @@ func EffectiveCPULevel(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) a
 	return all
 }
 
-// SetProcessor records the CPU of a guest that is started on a server.
+// SetProcessor records in h which CPU a guest gets when it starts on the given server.
 func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 	if h.CpuLevel = p; p == cpuLevelHost {
 		h.CpuName = on.GetCpuName()

@@ -24,7 +24,7 @@ func HasRole(s *argonv1.Server, role argonv1.Role) bool {
 }
 
 // LacksRole reports whether a server exists and does not have a role. Unlike !HasRole, it is false
-// for a nil server, such as one that a filtered view omits.
+// for a nil server, such as one that is missing from a partial copy of the catalog.
 func LacksRole(s *argonv1.Server, role argonv1.Role) bool { return s != nil && !HasRole(s, role) }
 
 // Roles returns a server's roles in canonical order, without duplicates or unknown values.

@@ -8,8 +8,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// CertificateExpiryWarning is the remaining validity of a server's certificate at which operators
-// are warned that it was not renewed. Renewal has been failing for more than a week by then.
+// CertificateExpiryWarning is how long before a server's certificate expires that operators are
+// warned about it. By then, renewal has been failing for more than a week.
 const CertificateExpiryWarning = 21 * 24 * time.Hour
 
 // AcceptsWorkloads reports whether machines and apps may be placed on a server: it has the compute
@@ -24,8 +24,8 @@ func AcceptsData(s *argonv1.Server) bool {
 	return HasRole(s, RoleStore) && s.GetDrain() == nil
 }
 
-// Confined reports whether a server may change only its own records. That is the case if it lacks
-// the vote role and is not currently a voter or learner (docs/decisions/0053).
+// Confined reports whether a server is restricted to changing its own records. That is the case if
+// it lacks the vote role and is not currently a voter or an etcd learner (docs/decisions/0053).
 func Confined(s *argonv1.Server) bool {
 	return LacksRole(s, RoleVote) && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
@@ -53,9 +53,10 @@ func InZone(s *argonv1.Server, zone string) bool {
 // their parent.
 const NestedZones = 4
 
-// Crowding scores a zone by how many of the other zones share each of its levels. The outermost
-// level is the most significant, so the lowest score belongs to the zone that is furthest from all
-// others. The score is meaningful only for comparison.
+// Crowding scores how close a zone is to a list of other zones. At each nesting level, such as hall
+// and rack, it counts the other zones that share that level. The outermost level weighs most, so
+// the lowest score belongs to the zone that is furthest from all others. The score is meaningful
+// only for comparison.
 func Crowding(zone string, others []string) (sum uint64) {
 	parts := strings.Split(zone, "/")
 	for depth := 1; depth <= NestedZones; depth++ {

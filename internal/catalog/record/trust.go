@@ -6,8 +6,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Trusted reports whether a server's kernel may mount the volume for a container: either Argon
-// alone has written its blocks, or an operator has accepted them. See docs/decisions/0068.
+// Trusted reports whether a server's kernel is allowed to mount the volume for a container. That
+// requires that only Argon has written the volume's blocks, or that an operator has marked the
+// volume as trusted. See docs/decisions/0068.
 func Trusted(v *argonv1.Volume) bool {
 	if v.GetTrust() == argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED {
 		return v.GetImageId() == "" && v.GetOwnerMachineId() == "" && v.GetCheckpointId() == ""

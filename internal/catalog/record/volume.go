@@ -41,12 +41,13 @@ func BeingRemoved(r *argonv1.Replica) bool {
 // never attached or its last attachment ended cleanly.
 func Clean(v *argonv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
 
-// RestoreGap is the minimum amount by which a catalog restore raises a volume's generation. It
-// exceeds the number of generations that a volume can use between a backup and its restore.
+// RestoreGap is the minimum amount by which a catalog restore raises a volume's generation. It is
+// larger than any amount by which the generation can advance between a backup and its restore.
 const RestoreGap = 1 << 32
 
-// JustRestored reports whether an unclean volume's record comes from a restored catalog, and its replicas
-// have not been known to be equal since.
+// JustRestored reports whether a volume's record comes from a restored catalog and its replicas may
+// still differ: the volume is not Clean, and the replicas have not been confirmed equal since the
+// restore.
 func JustRestored(v *argonv1.Volume) bool {
 	return !Clean(v) && v.GetGeneration() >= v.GetEqualBefore()+RestoreGap
 }
@@ -59,15 +60,16 @@ func ScrubPending(v *argonv1.Volume) bool {
 // Growing reports whether a volume's desired size exceeds its current size.
 func Growing(v *argonv1.Volume) bool { return v.GetDesiredSizeBytes() > v.GetSizeBytes() }
 
-// Revocable reports whether a machine may take over an attachment even if the primary does not
-// release it. That is the case if the primary is a confined server and the attachment is not for a
-// machine, because such a server otherwise needs a volume only for maintenance.
+// Revocable reports whether a volume's attachment can be taken away for a machine even if the
+// primary does not release it. That is the case if the primary is a confined server and the
+// attachment is not for a machine. Apart from running machines, a confined server needs a volume
+// only for background work on the volume itself.
 func Revocable(a *argonv1.Attachment, primary *argonv1.Server) bool {
 	return a != nil && a.GetMachineId() == "" && Confined(primary)
 }
 
-// ForMaintenance reports whether a volume is attached only for maintenance, with no machine or
-// client using it.
+// ForMaintenance reports whether a volume is attached only for background work on the volume
+// itself, with no machine or client using it.
 func ForMaintenance(a *argonv1.Attachment) bool {
 	return a != nil && a.GetMachineId() == "" && !a.GetConnected()
 }
@@ -83,8 +85,9 @@ func ReplicaServers(v *argonv1.Volume) []string {
 }
 
 // CreatedFromBase reports whether a replica should be created from its volume's base instead of by
-// a full resync. Later writes do not matter, because they are resynced. The base is not used if the
-// volume has been attached and is being flattened.
+// a full resync. The base can be used even if the volume has been written since it was cloned,
+// because those writes are resynced afterwards. The base is not used if the volume has been
+// attached and is being flattened.
 func CreatedFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && v.GetBase() != nil &&
 		(v.GetEpoch() == 0 || !v.GetBase().GetFlattening())

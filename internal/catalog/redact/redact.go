@@ -73,7 +73,7 @@ func workload(m proto.Message) {
 	}
 }
 
-// arguments redacts all but the first keep words.
+// arguments redacts the words of a command line, except for the given number of leading words.
 func arguments(words []string, keep int) []string {
 	keep = min(keep, len(words))
 	return append(words[:keep], slices.Repeat([]string{placeholder}, len(words)-keep)...)

@@ -98,7 +98,8 @@ Scaling down removes the highest-numbered instances.`,
 	return cmd
 }
 
-// changeApp applies change to an app's spec and waits until its instances match.
+// changeApp calls the "change" function to modify an app's spec, and waits until the app's
+// instances match the new spec.
 func changeApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format, change func(*argonv1.AppSpec)) error {
 	revision, err := setApp(ctx, c, &argonv1.SetAppRequest{Name: name}, func(s *argonv1.AppSpec) error {
 		change(s)
@@ -110,8 +111,8 @@ func changeApp(ctx context.Context, sess *session.Session, c *client.Client, nam
 	return awaitRevision(ctx, sess, c, name, revision, wait, f)
 }
 
-// setApp reads the app that req names and applies change to its spec. It returns the revision to
-// which the instances are updated.
+// setApp reads the app that req names and calls the "change" function to modify its spec. It
+// returns the revision to which the instances are updated.
 func setApp(ctx context.Context, c *client.Client, req *argonv1.SetAppRequest, change func(*argonv1.AppSpec) error) (revision uint32, err error) {
 	now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: req.GetName()})
 	if err != nil {

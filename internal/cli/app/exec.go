@@ -159,8 +159,8 @@ func (l *detachReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// execInApp runs a command in an app, with typed as its input and the session's output streams as
-// its output.
+// execInApp runs a command in an app. The command reads its input from the "typed" reader and
+// writes to the session's output streams.
 func execInApp(ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader) (code int32, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

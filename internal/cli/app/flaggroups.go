@@ -2,7 +2,8 @@ package app
 
 import "github.com/argon-cluster/argon/internal/cli/command"
 
-// flagGroups are the headings in the help of run and update.
+// flagGroups are the headings under which the help of `argon app run` and `argon app update` lists
+// flags.
 var flagGroups = []command.FlagGroup{
 	{Title: "Container", Flags: []string{"image", "user", "workdir", "terminal", "read-only", "env", "remove-env"}},
 	{Title: "Instances and placement", Flags: []string{"instances", "singleton", "zone", "on-label", "remove-on-label", "priority", "pin", "may-move"}},

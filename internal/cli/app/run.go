@@ -400,7 +400,8 @@ func (p *appFlags) addLists(s *argonv1.AppSpec) error {
 	return nil
 }
 
-// mergeEnv adds the variables in set to has, replacing variables with the same name.
+// mergeEnv adds the environment variables of the second list to the first, replacing variables with
+// the same name.
 func mergeEnv(has, set []string) []string {
 	for _, e := range set {
 		name, _, _ := strings.Cut(e, "=")

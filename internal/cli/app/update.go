@@ -37,8 +37,8 @@ func (r *removeFlags) add(cmd *cobra.Command) {
 	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY` (repeatable)")
 }
 
-// apply removes the entries from s, whose networks must be given by name. An entry that s does not
-// have is an error.
+// apply removes the entries that the flags name from s. The networks in s must be identified by
+// name, not by ID. Removing an entry that s does not have is an error.
 func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 	of, c := s.GetTemplate(), s.GetTemplate().GetContainer()
 	return cmp.Or(
@@ -104,13 +104,15 @@ func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string,
 	return names, err
 }
 
-// AwaitVolumeGrowth waits for each volume whose size differs from its size in before, and returns
-// the error of a failed resize. The controller starts these resizes itself.
+// AwaitVolumeGrowth waits for the resize of each app volume whose size differs from its entry in
+// the "before" list, and returns the error of a failed resize. The controller starts these resizes
+// itself.
 func AwaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.AppVolume, now *argonv1.AppView) error {
 	return resizeVolumes(ctx, c, changedSizes(before, now))
 }
 
-// changedSizes returns a request for each volume whose size differs from its size in before.
+// changedSizes returns a resize request for each app volume whose size differs from its entry in
+// the "before" list.
 func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
 	var resizes []*argonv1.ResizeVolumeRequest
 	for _, v := range now.GetApp().GetSpec().GetVolumes() {
@@ -129,9 +131,9 @@ func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.
 	return resizes
 }
 
-// failedResizes returns a resize request for each volume whose online resize to the size given by
-// --volume has failed. This makes a repeated command retry the resize instead of reporting success
-// because the spec already has that size.
+// failedResizes returns a resize request for each volume that failed to grow online to the size
+// given by --volume. Repeating the command therefore retries the resize. Otherwise the command
+// would report success, because the spec already has that size.
 func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
 	var resizes []*argonv1.ResizeVolumeRequest
 	volumes, _ := workload.ParseAppVolumes(volumeFlags) // the update has already parsed them

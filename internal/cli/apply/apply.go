@@ -113,7 +113,7 @@ and 2 if the comparison failed.`,
 	return cmd
 }
 
-// input holds the flags that apply and diff share.
+// input holds the flags that `argon apply` and `argon diff` share.
 type input struct {
 	paths    []string
 	prune    bool

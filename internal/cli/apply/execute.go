@@ -20,8 +20,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// Execute imports the images of a plan, runs its steps, and waits for the apps and machines. The
-// deferred steps run last, because they may refer to app instances. It removes nothing.
+// Execute imports the images of a plan, runs its steps, and waits for the apps and machines. Steps
+// that the plan marks as deferred run last, because they may refer to app instances. Execute
+// removes no resources.
 func Execute(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
 	var first, deferred []*argonv1.ApplyStep
 	for _, s := range plan.GetSteps() { // import first, so that a failed import changes nothing

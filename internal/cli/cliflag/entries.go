@@ -10,8 +10,9 @@ import (
 
 // This file edits lists for the add and remove flags of update commands (docs/decisions/0071).
 
-// AddEntries returns list with the added entries. An added entry replaces the entry of list that has
-// the same key. Duplicates within added are kept, so that the server rejects them.
+// AddEntries merges new entries into list and returns the result. A new entry replaces an existing
+// entry that has the same key. Duplicates among the new entries are kept, so that the server
+// rejects them.
 func AddEntries[T any](list, added []T, key func(T) string) []T {
 	result, replaced := slices.Clone(list), map[int]bool{}
 	for _, entry := range added {
@@ -59,7 +60,7 @@ func RemoveKeys(m map[string]string, flag string, keys []string) error {
 	return nil
 }
 
-// noSuchEntry returns the error for a remove flag whose value is not among the existing entries.
+// noSuchEntry returns the error for a flag that asks to remove a list entry that does not exist.
 func noSuchEntry(flag, value string, existing []string) error {
 	return fmt.Errorf("--%s %q: no such entry (existing entries: %s)", flag, value, cmp.Or(strings.Join(existing, ", "), "none"))
 }

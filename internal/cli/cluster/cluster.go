@@ -24,7 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// This file implements the init, join and cluster commands.
+// This file implements `argon init`, `argon join` and `argon cluster`.
 
 // NewInitCommand returns the "argon init" command.
 func NewInitCommand(sess *session.Session) *cobra.Command {
@@ -206,7 +206,7 @@ func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
 	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("maximum concurrent rebalancing moves into or out of a zone; 0 means %d", record.DefaultLinkMoves))
 }
 
-// read builds a SetClusterRequest from the flags that the predicate has selects.
+// read builds a SetClusterRequest from the flags for which the "has" function returns true.
 func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*argonv1.SetClusterRequest, error) {
 	set := &argonv1.Settings{}
 	mask := &fieldmaskpb.FieldMask{}

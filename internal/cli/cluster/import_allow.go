@@ -23,7 +23,7 @@ func (e *importAllowEdit) addFlags(cmd *cobra.Command) {
 
 func (e *importAllowEdit) given() bool { return len(e.add)+len(e.remove) > 0 }
 
-// complete reads the current list and adds the edited list to req.
+// complete reads the current import allow list, applies the edits, and stores the result in req.
 func (e *importAllowEdit) complete(ctx context.Context, c *client.Client, req *argonv1.SetClusterRequest) error {
 	if !e.given() {
 		return nil

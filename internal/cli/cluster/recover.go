@@ -95,7 +95,7 @@ func receiveBackup(ctx context.Context, c *client.Client, to io.Writer) (size in
 	return size, stream.Err()
 }
 
-// recoverFlags holds the flags of recover and restore.
+// recoverFlags holds the flags of `argon cluster recover` and `argon cluster restore`.
 type recoverFlags struct {
 	yes, name, address string
 	votersGone         bool

@@ -58,7 +58,7 @@ command fails and prints the reasons.`,
 	return cmd
 }
 
-// upgradeStep is a server in the upgrade order.
+// upgradeStep describes one server in the ordered list of servers to upgrade.
 type upgradeStep struct {
 	Server  string `json:"server"`
 	Version string `json:"version"`

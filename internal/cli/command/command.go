@@ -31,7 +31,8 @@ func NoArgs(cmd *cobra.Command, args []string) error {
 	return Usagef(cmd, "unknown command %q", args[0])
 }
 
-// NeedsCommand is the body of a command group. It prints the help and returns a usage error.
+// NeedsCommand is the run function of a command that only contains subcommands. It prints the help
+// and returns a usage error.
 func NeedsCommand(cmd *cobra.Command, _ []string) error {
 	cmd.SetOut(cmd.ErrOrStderr())
 	_ = cmd.Help()

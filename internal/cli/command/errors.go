@@ -57,7 +57,7 @@ func FlagError(cmd *cobra.Command, err error) error {
 	return Usagef(cmd, "--%s %v", name, bad.Unwrap())
 }
 
-// DescribeError formats an error as one line, including any remedies.
+// DescribeError formats an error as one line, including any commands that are suggested to fix it.
 func DescribeError(err error) string {
 	var unreachable *client.UnreachableError
 	var api *connect.Error
@@ -73,7 +73,8 @@ func DescribeError(err error) string {
 	return strings.Join(strings.Fields(text), " ")
 }
 
-// describeAPI returns the server's message and the commands for its remedies, without the code.
+// describeAPI returns the server's error message and the commands that are suggested to fix the
+// error. It omits the error code.
 func describeAPI(err *connect.Error) string {
 	remote := connect.IsWireError(err)
 	switch {
@@ -93,8 +94,8 @@ func describeAPI(err *connect.Error) string {
 	return "request failed: " + err.Message()
 }
 
-// CertificateError describes a failed certificate verification on either side. It returns "" for
-// other errors.
+// CertificateError describes a failed TLS certificate verification, whether the client or the
+// server rejected the certificate. It returns "" for other errors.
 func CertificateError(err error) string {
 	const (
 		other = "the client certificate and the server belong to different clusters: check the address and --certs"
@@ -121,6 +122,7 @@ const (
 	ExitOK     = 0
 	ExitFailed = 1
 	ExitUsage  = 2
-	// ExitFinal means that restarting the server would fail again. install.Unit relies on it.
+	// ExitFinal is the exit code for a server failure that a restart cannot fix. The systemd unit
+	// (install.Unit) relies on it.
 	ExitFinal = 3
 )

@@ -12,15 +12,16 @@ import (
 // hint maps command names that other tools use to the argon commands to suggest instead.
 type hint struct {
 	words []string
-	// commands are the candidate suggestions, as paths relative to the root or to the command that
-	// was given the unknown word. The first candidate that exists is suggested.
+	// commands lists the candidate suggestions. Each is a command path, relative either to the root
+	// or to the parent of the unknown subcommand. The first candidate that exists is suggested.
 	commands []string
 	// fallback is the advice to print if none of the commands exists.
 	fallback string
 }
 
-// verbs holds the hints for unknown subcommands. A suggestion is looked up under the command that
-// was given the unknown word, and then under `argon machine`, which is what most users mean.
+// verbs holds the hints for unknown subcommands. A suggested command is looked up under the parent
+// of the unknown subcommand, and then under `argon machine`, because most users mean a machine
+// command.
 var verbs = []hint{
 	{words: []string{"ps", "dir"}, commands: []string{"ls"}},
 	{words: []string{"info", "describe", "get", "inspect", "view", "dominfo"}, commands: []string{"show"}},
@@ -63,8 +64,8 @@ var nouns = []hint{
 	{words: []string{"daemon", "serve"}, commands: []string{"server"}},
 }
 
-// flagHints maps flags of other tools to argon flags. The first listed argon flag that the command
-// defines is suggested.
+// flagHints maps flags of other tools to lists of argon flags. The suggestion is the first flag in
+// the list that the current command defines.
 var flagHints = []struct{ words, flags []string }{
 	{[]string{"json"}, []string{"output json"}},
 	{[]string{"yaml"}, []string{"output yaml"}},
@@ -111,8 +112,8 @@ func hintFor(cmd *cobra.Command, word string) string {
 	return ""
 }
 
-// isFallback reports whether a hint is fallback advice, which applies only to machines, rather than
-// a suggested command.
+// isFallback reports whether a hint is general advice rather than a suggested command. Such advice
+// applies only to machines.
 func isFallback(text string) bool { return !strings.HasPrefix(text, "did you mean") }
 
 // hintIn looks up a word in one table and suggests the first command that exists.

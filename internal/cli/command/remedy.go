@@ -64,13 +64,15 @@ var adviceByAction = map[argonv1.RemedyAction]string{
 	argonv1.RemedyAction_REMEDY_ACTION_CHANGE_HARDWARE:        "use `argon machine set {name} {flags}`",
 }
 
-// adviceKey selects a template by action and by either the kind or the argument.
+// adviceKey selects the template of a suggested command. It combines a RemedyAction with either the
+// resource kind or the action's argument.
 type adviceKey struct {
 	action         argonv1.RemedyAction
 	kind, argument string
 }
 
-// adviceExceptions has the templates of the commands that do not follow their action's default.
+// adviceExceptions holds the templates of the suggested commands that differ from the default in
+// adviceByAction.
 var adviceExceptions = map[adviceKey]string{
 	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}:        "see `argon snapshot ls --machine {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:                  "see `argon status`",

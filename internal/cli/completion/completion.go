@@ -38,7 +38,8 @@ func Each(sess *session.Session, list Lister) cobra.CompletionFunc {
 	}
 }
 
-// ThenFiles completes the first argument with names and the rest with files.
+// ThenFiles completes the first argument with the names from list, and all later arguments with
+// file names.
 func ThenFiles(sess *session.Session, list Lister) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		switch {

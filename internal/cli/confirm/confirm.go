@@ -22,8 +22,8 @@ func (c *Flag) Add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.Yes, "yes", false, "skip the confirmation prompt")
 }
 
-// Ask prints lines and asks the user to confirm by typing word. If stdin is not a terminal, --yes
-// is required.
+// Ask prints the given lines and asks the user to confirm by typing the given word. If stdin is not
+// a terminal, --yes is required.
 func Ask(ctx context.Context, sess *session.Session, c Flag, lines []string, word string) error {
 	for _, line := range lines {
 		fmt.Fprintln(sess.Err, line)

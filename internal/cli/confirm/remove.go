@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// Remove calls remove. If the server refuses because other data would be lost, Remove lists that
-// data, asks the user to confirm by typing the name, and calls remove again with exactly the losses
-// that were shown.
+// Remove deletes a resource by calling the "remove" function. If the server refuses because other
+// data would be lost, Remove lists that data and asks the user to confirm by typing the name. It
+// then calls the function again, accepting exactly the losses that were shown.
 func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name string, remove func(accepted []string) error) error {
 	var accepted []string
 	for {
@@ -39,8 +39,8 @@ func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name strin
 	}
 }
 
-// ExplainProtection adds the command that disables deletion protection to an error about it. It
-// returns other errors unchanged.
+// ExplainProtection extends an error about deletion protection with the command that disables the
+// protection. It returns other errors unchanged.
 func ExplainProtection(err error) error {
 	detail := client.DetailOf(err)
 	if detail.GetReason() != argonv1.ErrorReason_ERROR_REASON_PROTECTED {

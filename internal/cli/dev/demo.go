@@ -89,7 +89,7 @@ const (
 	demoImage   = "tiny"
 	demoPort    = 8080
 	demoMemory  = 128 << 20
-	// demoCounts is how far the guest must count before its server is killed.
+	// demoCounts is the value that the demo guest's counter must reach before its server is killed.
 	demoCounts = 20
 	// demoTimeout bounds each wait. The demo fails if it expires.
 	demoTimeout = 2 * time.Minute
@@ -265,8 +265,8 @@ func (d *demo) countAgain(ctx context.Context) (string, error) {
 	return fmt.Sprintf("it reported %d, %.2fs after the kill", again.Count, d.Now().Sub(d.killed).Seconds()), nil
 }
 
-// verifyNoLostWrites compares the highest count that the guest reported before the kill with the
-// count that it found on its disk after restarting.
+// verifyNoLostWrites compares two values of the guest's counter: the highest that it reported
+// before its server was killed, and the one that it found on its disk after restarting.
 func (d *demo) verifyNoLostWrites(ctx context.Context) (string, error) {
 	now, err := d.watch.until(ctx, func(r counter.Report) bool { return r.Boot != d.firstBoot })
 	if err != nil {

@@ -84,7 +84,8 @@ func (w *countWatch) observe(r counter.Report, err error) {
 	w.changed = make(chan struct{})
 }
 
-// until waits for a report that satisfies want, starting with the most recent one.
+// until waits for a report from the guest that satisfies the predicate. It checks the most recent
+// report first.
 func (w *countWatch) until(ctx context.Context, want func(counter.Report) bool) (counter.Report, error) {
 	for {
 		w.mu.Lock()

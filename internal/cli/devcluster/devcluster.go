@@ -39,11 +39,11 @@ type Options struct {
 	IPv6 bool
 	// DataLink sends volume data over a separate link, eth1. It requires Netns.
 	DataLink bool
-	// Disk is the size in bytes of a separate file system for each server, which can be filled and
-	// lose power. Zero means none. It requires root.
+	// Disk is the size in bytes of a separate file system for each server, on which tests can
+	// simulate a full disk or a power loss. Zero means none. It requires root.
 	Disk int64
-	// VolumeDisk is the size in bytes of a separate disk for each server's volumes, which can hang
-	// and fail. Zero means none. It cannot be combined with Disk, and requires root.
+	// VolumeDisk is the size in bytes of a separate disk for each server's volumes, which tests can
+	// make hang or fail. Zero means none. It cannot be combined with Disk, and requires root.
 	VolumeDisk int64
 	// Unformed starts the servers without forming a cluster, so that the caller can join them to an
 	// existing one.

@@ -19,8 +19,8 @@ import (
 
 func (s *Server) diskPath() string { return s.Dir + ".disk" }
 
-// bootPath returns the file that the server's processes see instead of the kernel's boot ID. The ID
-// changes after a power cut.
+// bootPath returns the file that holds the simulated boot ID, which the server's processes see
+// instead of the kernel's. The ID changes after a power cut.
 func (s *Server) bootPath() string { return s.Dir + ".boot" }
 
 // fillerPath returns the file that Fill uses to consume space.
@@ -119,9 +119,9 @@ func mounted(path string) bool {
 	return unix.Stat(path, &dir) == nil && unix.Stat(filepath.Dir(path), &parent) == nil && dir.Dev != parent.Dev
 }
 
-// ownDisk is the shell script that starts a server with its own disk in a private mount namespace.
-// The script unmounts the other servers' disks in that namespace, because the inherited mounts
-// would keep their loop devices busy forever.
+// ownDisk is the shell script that starts a server in a private mount namespace, if the server has
+// its own disk. The script unmounts the other servers' disks in that namespace, because the
+// inherited mounts would keep their loop devices busy forever.
 const ownDisk = `
 boot=$1 dir=$2
 shift 2
@@ -189,7 +189,7 @@ func dropUnsynced(dir string) error {
 	return nil
 }
 
-// Fill consumes space on the server's disk until only leave bytes are free.
+// Fill consumes space on the server's disk until only the given number of bytes is free.
 func (s *Server) Fill(leave int64) error {
 	if s.cluster.state.Disk == 0 {
 		return fmt.Errorf("dev server %s: cannot fill the disk: the server has no separate disk", s.Name)

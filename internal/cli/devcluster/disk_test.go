@@ -20,7 +20,8 @@ cat /proc/sys/kernel/random/boot_id > "$3/../boot-of-$(basename "$3")"
 exec sleep 1000
 `
 
-// withDisks returns a cluster whose servers have separate disks and run writer.
+// withDisks returns a cluster whose servers have separate disks and run the stub script in the
+// "writer" constant.
 func withDisks(t *testing.T, n int) *Cluster {
 	t.Helper()
 	if os.Geteuid() != 0 {

@@ -14,8 +14,9 @@ import (
 // Hang selects the layer of a disk that hangs.
 type Hang string
 
-// These layers can hang. The kernel counts a hung device's in-flight requests, but has no such
-// counter for a frozen file system.
+// These constants select the storage layer that hangs: the file system or the block device. The
+// kernel counts a hung device's in-flight requests, but has no such counter for a frozen file
+// system.
 const (
 	HangsFileSystem Hang = "file system"
 	HangsDevice     Hang = "device"
@@ -56,7 +57,8 @@ func (s *Server) HangDisk(ctx context.Context, what Hang) error {
 
 // FreeDisk undoes HangDisk.
 func (s *Server) FreeDisk(ctx context.Context) error {
-	// Thaw both layers. The one that is not frozen returns an error.
+	// Thaw both the upper and the lower file system. Only one of them is frozen, so thawing the
+	// other returns an error.
 	below := command(ctx, "fsfreeze", "--unfreeze", s.lowerFSPath())
 	own := command(ctx, "fsfreeze", "--unfreeze", s.volumesDir())
 	if below != nil && own != nil {

@@ -32,7 +32,7 @@ const (
 	LANAddress6     = "fd91::254"
 	LANDevice       = "lan0"
 	LANBridge       = "br0"
-	// lanEnd is appended to a server's name to name the veth peer of its eth1.
+	// lanEnd is the suffix that turns a server's name into the name of the veth peer of its eth1.
 	lanEnd = "-lan"
 	// blackholeMAC is an unused MAC address. Packets sent to it are dropped silently, as on a
 	// broken path.
@@ -88,7 +88,7 @@ func (n *network) up(ctx context.Context, servers []serverState) error {
 	return nil
 }
 
-// inLAN returns a server's address in the second network.
+// inLAN returns a server's address in the second network, which is the one on eth1.
 func inLAN(address string) string {
 	if n, ok := strings.CutPrefix(address, netnsPrefix6); ok {
 		return lanPrefix6 + n
@@ -201,8 +201,8 @@ func (c *Cluster) AtClients(f func() error) error {
 	return c.network.in(c.network.outside(), f)
 }
 
-// LANCable returns the name of the device in the clients' namespace that connects the second
-// network to the server.
+// LANCable returns the name of the veth peer of the server's eth1. That device is in the clients'
+// namespace and connects the server to the second network.
 func (s *Server) LANCable() string { return s.Name + lanEnd }
 
 // Outside returns the command prefix that runs a command in the clients' network.

@@ -27,7 +27,8 @@ const (
 	Supervisor Part = "supervisor"
 	Daemon     Part = "daemon"
 	Guests     Part = "guests"
-	// Probe is the short-lived guest that a daemon runs to detect the available acceleration.
+	// Probe is the short-lived guest that a daemon runs to detect which hardware acceleration is
+	// available to the hypervisor.
 	Probe Part = "probe"
 )
 
@@ -42,7 +43,8 @@ type process struct {
 	marked      bool
 }
 
-// processesOf returns a server's live processes: those that carry its mark, and their descendants.
+// processesOf returns a server's live processes: those whose markEnv environment variable is set to
+// mark, and their descendants.
 func processesOf(mark string) ([]process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -104,7 +106,8 @@ func partOf(args []string) Part {
 	return Guests
 }
 
-// withDescendants returns the marked processes and their descendants.
+// withDescendants returns the processes that carry the server's marker in their environment, and
+// their descendants.
 func withDescendants(all []process) []process {
 	in := make(map[int]bool)
 	for grown := true; grown; {
@@ -118,8 +121,8 @@ func withDescendants(all []process) []process {
 	return slices.DeleteFunc(all, func(p process) bool { return !in[p.pid] })
 }
 
-// freeze sends SIGSTOP to the processes of the given parts, including any that they start in the
-// meantime, and returns the processes once all have stopped.
+// freeze sends SIGSTOP to the processes of the given server components, including any that they
+// start in the meantime, and returns the processes once all have stopped.
 //
 // A process in uninterruptible sleep (state D) is signaled once and not waited for. It may be
 // blocked on a disk that a stopped process serves, and it will stop as soon as it wakes.
@@ -149,8 +152,8 @@ func freeze(ctx context.Context, mark string, parts []Part) ([]process, error) {
 	}
 }
 
-// kill kills the processes of the given parts simultaneously, like a power cut. It stops them all
-// first, so that none can observe another's death.
+// kill kills the processes of the given server components simultaneously, like a power cut. It
+// sends SIGSTOP to them all first, so that none can observe another's death.
 func kill(ctx context.Context, mark string, parts []Part) error {
 	frozen, err := freeze(ctx, mark, parts)
 	if err != nil {
@@ -195,9 +198,9 @@ func waitExited(ctx context.Context, p unix.PollFd) error {
 const supervisorHeadStart = 50 * time.Millisecond
 
 // thaw resumes all processes of a server, starting with the supervisor. On a real host that wakes
-// from suspension, all processes resume together and the supervisor's timer has already expired.
-// Signals are sent one at a time, so without the head start a guest could run while the supervisor
-// is still stopped.
+// from suspension, all processes resume together and the supervisor's fencing timer has already
+// expired. Here, signals are sent one at a time, so unless the supervisor resumes first, a guest
+// could run while the supervisor is still stopped.
 func thaw(mark string) error {
 	found, err := processesOf(mark)
 	isSupervisor := func(p process) bool { return p.part == Supervisor }

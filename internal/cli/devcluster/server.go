@@ -25,8 +25,8 @@ type Server struct {
 	cluster *Cluster
 
 	mu sync.Mutex
-	// exited is closed once the supervisor that this process started has been reaped. It is nil if
-	// another process started the server.
+	// exited is closed once the server's supervisor has exited and this process has reaped it. It
+	// is nil if another process started the server.
 	exited chan struct{}
 }
 
@@ -96,7 +96,8 @@ func (s *Server) spawn() error {
 	return nil
 }
 
-// Kill sends SIGKILL to all the server's processes at once, or only to those of the given parts.
+// Kill sends SIGKILL to all the server's processes at once. If any components are given in parts,
+// only their processes are killed.
 func (s *Server) Kill(ctx context.Context, parts ...Part) error {
 	if len(parts) == 0 {
 		parts = Parts
@@ -121,8 +122,8 @@ func (s *Server) reap() {
 	}
 }
 
-// Pause sends SIGSTOP to all the server's processes, or only to those of the given parts. The
-// server becomes unresponsive but does not exit.
+// Pause sends SIGSTOP to all the server's processes. If any components are given in parts, only
+// their processes are stopped. The server becomes unresponsive but does not exit.
 func (s *Server) Pause(ctx context.Context, parts ...Part) error {
 	if len(parts) == 0 {
 		parts = Parts
@@ -201,7 +202,8 @@ func (s *Server) Condition() (string, error) {
 	return "running", nil
 }
 
-// PIDs returns the PIDs of the server's live processes in one part.
+// PIDs returns the PIDs of the live processes of one of the server's components, such as the
+// supervisor.
 func (s *Server) PIDs(part Part) ([]int, error) {
 	found, err := processesOf(s.Dir)
 	var pids []int
@@ -219,7 +221,7 @@ func (s *Server) Cut(ctx context.Context) error { return s.setLink(ctx, false) }
 // Heal undoes Cut.
 func (s *Server) Heal(ctx context.Context) error { return s.setLink(ctx, true) }
 
-// CutDataLink permanently disconnects the server from the second network.
+// CutDataLink permanently disconnects the server's eth1, its link to the second network.
 func (s *Server) CutDataLink(ctx context.Context) error {
 	if err := s.needNetwork(); err != nil {
 		return err

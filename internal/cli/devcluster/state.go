@@ -39,8 +39,8 @@ type serverState struct {
 	DataAddress string `json:"dataAddress,omitempty"`
 	Zone        string `json:"zone,omitempty"`
 	Witness     bool   `json:"witness,omitempty"`
-	// IsCut is true if the server is disconnected from all others. CutFrom lists the servers to
-	// which its packets are dropped.
+	// IsCut is true if the server is disconnected from all others. CutFrom lists the servers that
+	// this server cannot send to, because its packets to them are dropped.
 	IsCut   bool     `json:"cut,omitempty"`
 	CutFrom []string `json:"cutFrom,omitempty"`
 }
@@ -162,15 +162,16 @@ func makeDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// firstPort to lastPort are a server's default ports. The last three are for the app etcd and
-// messaging.
+// firstPort to lastPort is the range of a server's default ports. The last three ports are for the
+// apps' etcd and for messaging.
 const (
 	firstPort = 7440
 	lastPort  = 7446
 )
 
-// freeLoopback finds a prefix such as "127.83.12." whose first addresses have all server ports
-// free. Each cluster gets its own prefix, so that several can run at once on the standard ports.
+// freeLoopback finds a loopback prefix, such as "127.83.12.", in which no server port is in use on
+// the first few addresses. Each cluster gets its own prefix, so that several can run at once on the
+// standard ports.
 func freeLoopback(servers int) (string, error) {
 	for range 64 {
 		prefix := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256))

@@ -86,8 +86,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// changeCommand sets up cmd to call change, which modifies a server's disks, and then to list those
-// disks.
+// changeCommand makes cmd modify a server's disks by calling the "change" function, and then list
+// those disks.
 func changeCommand(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	cmd.Args, cmd.ValidArgsFunction = command.Takes(strings.Fields(cmd.Use)[1:]...), completion.Args(sess, completion.ServerNames)
@@ -124,8 +124,8 @@ replicas are adopted.`,
 	})
 }
 
-// addDisk adds a disk. It first does a dry run, and asks for confirmation if the disk would be
-// formatted or its replicas adopted.
+// addDisk adds a disk to a server. It first does a dry run, and asks for confirmation if the disk
+// would be formatted or if replicas that are already on it would be adopted.
 func addDisk(ctx context.Context, sess *session.Session, c *client.Client, confirmFlag confirm.Flag, req *argonv1.AddDiskRequest) error {
 	req.DryRun = true
 	res, err := client.Call(ctx, c.Servers.AddDisk, req)

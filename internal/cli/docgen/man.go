@@ -70,8 +70,8 @@ func manPage(cmd *cobra.Command) string {
 	return b.String()
 }
 
-// roffEscapes maps the characters that roff would otherwise interpret or typeset to their escapes,
-// so that a command copied from a man page works in a shell.
+// roffEscapes maps characters to their roff escapes. Unescaped, these characters would be
+// interpreted or typeset by roff, and a command copied from a man page would not work in a shell.
 var roffEscapes = map[rune]string{'\\': `\e`, '-': `\-`, '\'': `\(aq`, '`': `\(ga`, '~': `\(ti`, '^': `\(ha`}
 
 // roff escapes plain text for a man page.

@@ -101,8 +101,9 @@ func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1
 	return nil
 }
 
-// editPeers applies an edit to a peer list, whose display names are in names. Unchanged entries are
-// not resolved again, because they may refer to removed machines.
+// editPeers applies an edit to a firewall rule's peer list. The "names" slice holds the peers'
+// display names. Unchanged entries are not resolved again, because they may refer to removed
+// machines.
 func editPeers(e *listEdit, peers []*argonv1.FirewallPeer, names []string) ([]*argonv1.FirewallPeer, error) {
 	edited, err := e.apply(slices.Clone(names))
 	result := parsePeers(edited)

@@ -22,7 +22,7 @@ import (
 
 // This file resolves and imports the images that apps run.
 
-// FileSource marks a relative path as a file, so that it is not taken for an image name.
+// FileSource rewrites a relative file path so that it cannot be mistaken for an image name.
 func FileSource(path string) string {
 	if filepath.IsAbs(path) || strings.Contains(path, "://") {
 		return path
@@ -31,8 +31,8 @@ func FileSource(path string) string {
 }
 
 // ResolveApp returns the name of the cluster image for source. If the cluster has no such image,
-// ResolveApp first imports it from a local file or a registry. imported equals name in that case,
-// and is empty otherwise.
+// ResolveApp first imports it from a local file or a registry. The second result is the same name
+// if the image was imported, and is empty otherwise.
 func ResolveApp(ctx context.Context, sess *session.Session, c *client.Client, source, app string) (name, imported string, err error) {
 	return ImportApp(ctx, sess, c, image.App, source, app)
 }
@@ -66,8 +66,9 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 }
 
 // findImage looks up source among the cluster's images and returns the matching image's name. If
-// there is no match, from is the source to import. It is normally source itself, but a machine's
-// disk is built from the cluster's container image of source if there is one.
+// there is no match, the second result says what to import, which is normally source itself. For a
+// machine's disk, it is the cluster's container image of that source if one exists, because the
+// disk is built from that image.
 func findImage(list []*argonv1.Image, format image.Format, source string) (name, from string) {
 	from = source
 	for _, i := range list {

@@ -92,7 +92,7 @@ func Open(sess *session.Session, path string, header *argonv1.ImportImageRequest
 	return data, nil
 }
 
-// Import uploads an image and passes the server's progress reports to show.
+// Import uploads an image and passes the server's progress reports to the "show" callback.
 func Import(ctx context.Context, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader, show transfer.ShowPhase) (*argonv1.Image, error) {
 	send := func(stream transfer.ImportStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]) error {
 		if err := stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}}); err != nil {

@@ -58,8 +58,8 @@ func importNamed(ctx context.Context, sess *session.Session, c *client.Client, h
 	return imported.GetMeta().GetName(), nil
 }
 
-// ConflictHint returns the advice to print when the image name derived from an --image file or URL
-// is already taken.
+// ConflictHint returns the advice to print when an image name is already taken, and that name was
+// derived from the file or URL given with --image.
 func ConflictHint(name string) string {
 	return fmt.Sprintf("use it with --image %s, or import this one under another name with `argon image import`", name)
 }

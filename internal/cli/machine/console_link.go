@@ -31,8 +31,8 @@ type consoleLink struct {
 
 	mu     sync.Mutex
 	stream consoleStream
-	// pendingInput buffers up to shownSize bytes that the user types before the first connection is
-	// established.
+	// pendingInput buffers what the user types before the first connection is established, up to
+	// shownSize bytes.
 	pendingInput []byte
 }
 
@@ -49,7 +49,7 @@ const (
 func (k *consoleLink) open(ctx context.Context) error {
 	stream := k.client.Machines.Console(ctx)
 	if err := stream.Send(&argonv1.ConsoleRequest{Name: k.name, Shown: k.shown}); err != nil {
-		// The actual error is in the server's response.
+		// Read the server's response to get the actual error.
 		_, err = stream.Receive()
 		return err
 	}

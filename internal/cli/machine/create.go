@@ -125,8 +125,8 @@ func (c *createFlags) addCommon(sess *session.Session, cmd *cobra.Command) {
 	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start the machine")
 }
 
-// request builds the request from the flags. For flags that were not set, the defaults stored with
-// the image (MachineHints) apply.
+// request builds the request from the flags. Where a flag was not set, the default comes from the
+// image (see MachineHints).
 func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateMachineRequest, error) {
 	req := &c.req
 	req.Name, req.DiskBytes = name, c.disk.Bytes

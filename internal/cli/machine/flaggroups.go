@@ -2,7 +2,8 @@ package machine
 
 import "github.com/argon-cluster/argon/internal/cli/command"
 
-// flagGroups are the headings in the help of create, set and import.
+// flagGroups are the headings under which the help of `argon machine create`, `set` and `import`
+// lists flags.
 var flagGroups = []command.FlagGroup{
 	{Title: "Import source", Flags: []string{"format", "ssh", "ssh-command", "sudo", "stop", "last"}},
 	{Title: "Image and disks", Flags: []string{"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "replicas", "class", "only-on"}},
@@ -17,7 +18,8 @@ var flagGroups = []command.FlagGroup{
 	{Title: "Lifecycle and labels", Flags: []string{"stopped", "stop-timeout", "deletion-protection", "label"}},
 }
 
-// runFlagGroups are the headings in the help of run, where --user is not a cloud-init flag.
+// runFlagGroups are the flag headings in the help of `argon machine run`. In that command, --user
+// is not a cloud-init flag.
 var runFlagGroups = append([]command.FlagGroup{
 	{Title: "Container", Flags: []string{"image", "user", "workdir", "env", "env-secret", "secret"}},
 }, flagGroups...)

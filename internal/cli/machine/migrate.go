@@ -97,8 +97,8 @@ func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineVie
 	return v, err
 }
 
-// migrationWaitDone reports whether the command can stop waiting for a migration that has ended. It
-// returns an error if the outcome is not the requested one.
+// migrationWaitDone is called after a migration has ended, and reports whether the command can stop
+// waiting. It returns an error if the outcome is not the requested one.
 func migrationWaitDone(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
 	name, last := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetLastMigration()
 	switch moved := last.GetFailure() == ""; {

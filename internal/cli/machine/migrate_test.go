@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// The CLI does not wait for a migrated machine that will never report its resume.
+// The CLI stops waiting for a migrated machine if its new server will never report it as resumed.
 func TestSettled(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*argonv1.Machine)

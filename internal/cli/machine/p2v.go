@@ -27,7 +27,8 @@ import (
 // This file implements `argon machine import NAME --ssh HOST`, which converts a running host to a
 // machine (P2V).
 
-// p2vFlags selects the source host and whether this is the final copy.
+// p2vFlags holds the flags of a P2V import, which select the source host and say whether this is
+// the final copy pass.
 type p2vFlags struct {
 	host, command, stop string
 	disks               []string
@@ -44,7 +45,7 @@ func (f *p2vFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&f.stop, "stop", "", "`COMMAND` to run on the source host before the final copy, to stop all writes")
 }
 
-// sourceHost returns the source host with the command that runs sh on it.
+// sourceHost returns the host to import, including the command that starts a shell on it.
 func (f *p2vFlags) sourceHost() p2v.Host {
 	words := append(strings.Fields(f.command), f.host)
 	if f.sudo {
@@ -59,8 +60,8 @@ type p2vDisk struct {
 	about             p2v.HostInfo
 }
 
-// importHost copies the changes since the previous pass. After the final pass, it creates the
-// machine.
+// importHost runs one pass of a P2V import, which copies the disk data that changed since the
+// previous pass. After the final pass, it creates the machine.
 func importHost(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags) (*argonv1.MachineView, error) {
 	if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
 		return nil, fmt.Errorf("machine import: machine %s already exists: choose another name", req.GetName())

@@ -48,7 +48,7 @@ Unix socket that only you can access.`,
 			return fmt.Errorf("machine vnc: %w", err)
 		}
 		defer ln.Close()
-		// Report an unavailable display now rather than when a viewer connects.
+		// If the display is unavailable, report that now rather than when a VNC viewer connects.
 		if err := tryDisplay(ctx, c, args[0]); err != nil {
 			return err
 		}
@@ -63,8 +63,8 @@ Unix socket that only you can access.`,
 	return cmd
 }
 
-// ListenForViewer listens for VNC viewers, and also returns the command that connects to the
-// listener.
+// ListenForViewer opens a listener for VNC viewers. It also returns the command line that connects
+// a viewer to it.
 func ListenForViewer(ctx context.Context, at string) (net.Listener, string, error) {
 	var l net.ListenConfig
 	if !strings.Contains(at, "/") {
@@ -97,7 +97,8 @@ func ListenForViewer(ctx context.Context, at string) (net.Listener, string, erro
 	return &namedSocket{ln, at}, "vncviewer " + at, nil
 }
 
-// namedSocket is a listener that was linked to a different path than it was created with.
+// namedSocket is a Unix socket listener that was created at a temporary path and then linked to its
+// final path.
 type namedSocket struct {
 	net.Listener
 	path string

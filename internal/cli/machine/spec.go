@@ -16,7 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// specFlags holds the machine spec flags that the create commands and the set command share.
+// specFlags holds the machine spec flags that `argon machine set` shares with the commands that
+// create machines.
 type specFlags struct {
 	cpus                   uint32
 	networks               uint8

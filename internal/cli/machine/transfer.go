@@ -147,7 +147,8 @@ func sendFile(stream machineImport, file vmimport.Upload) error {
 	return out.Flush()
 }
 
-// importWriter sends written bytes as a file's data messages.
+// importWriter is an io.Writer that sends a file's bytes as data messages on a machine import
+// stream.
 type importWriter struct{ stream machineImport }
 
 func (w importWriter) Write(p []byte) (n int, err error) {

@@ -26,7 +26,7 @@ import (
 
 // This file applies an imported machine's original settings, unless flags override them.
 
-// importFiles creates a machine from the files of any supported product.
+// importFiles creates a machine from the VM files of any supported virtualization product.
 func importFiles(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
 	if format != "" || slices.ContainsFunc(paths, isStream) {
 		return importStreams(ctx, sess, c, req, format, paths)
@@ -102,9 +102,9 @@ func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *a
 	return nil
 }
 
-// placeNICs gives a machine's interfaces the addresses of its original NICs, in order. If the
-// machine has no interfaces yet, each NIC joins the network that contains its address, and the
-// first NIC falls back to the default network.
+// placeNICs copies the addresses of the imported source's NICs to the new machine's interfaces, in
+// order. If the machine has no interfaces yet, each NIC joins the network that contains its
+// address, and the first NIC falls back to the default network.
 func placeNICs(s *argonv1.MachineSpec, had []p2v.NIC, subnets []subnet) (notes []string) {
 	if len(s.GetNetworks()) == 0 {
 		s.Networks = interfacesFor(had, subnets)

@@ -30,8 +30,8 @@ func UntilRunning() waitGoal {
 	return waitGoal{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
-// untilRestarted is like UntilRunning, but also requires an assignment epoch greater than
-// placement.
+// untilRestarted is like UntilRunning, but also requires the machine's assignment epoch to be
+// greater than the given epoch.
 func untilRestarted(placement uint64) waitGoal {
 	return waitGoal{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }

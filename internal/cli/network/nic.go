@@ -15,7 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// confirmNIC asks for confirmation to create bridges if --bridge names a NIC.
+// confirmNIC asks for confirmation if --bridge names a NIC instead of an existing bridge, because
+// the servers would then create bridges for that NIC.
 func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, lan *argonv1.Bridged, sure confirm.Flag, f output.Format) error {
 	if lan.GetVlan() != 0 {
 		return nil // a VLAN's bridge has no addresses
@@ -35,8 +36,8 @@ func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, la
 	return confirm.Ask(ctx, sess, sure, lines, lan.GetBridge())
 }
 
-// nicWarnings describes what happens to the servers' addresses if a NIC is added to bridges. It
-// returns nil if the name is already a bridge or no server has such a NIC.
+// nicWarnings describes what happens to each server's addresses if the named NIC is added to a
+// bridge. It returns nil if the name is already a bridge or no server has such a NIC.
 func nicWarnings(servers []*argonv1.ServerView, name string) []string {
 	var all, own []string
 	for _, v := range servers {

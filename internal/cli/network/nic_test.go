@@ -8,7 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// The confirmation names the servers whose own addresses would move.
+// The confirmation prompt names the servers whose own addresses would move from the NIC to a
+// bridge.
 func TestNICWarnings(t *testing.T) {
 	server := func(name string, own bool, bridges ...string) *argonv1.ServerView {
 		return &argonv1.ServerView{Server: &argonv1.Server{

@@ -23,8 +23,9 @@ func (e Escaper) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Raw bypasses the escaper. It is for binary data, for interactive sessions, and for code that
-// sends its own escape sequences and has passed all other text through EscapeLine.
+// Raw returns a writer that does not escape control characters. It is for binary data, for
+// interactive sessions, and for code that sends its own escape sequences. Such code must pass all
+// other text through EscapeLine.
 func Raw(w io.Writer) io.Writer {
 	if e, ok := w.(Escaper); ok {
 		return e.W
@@ -35,8 +36,9 @@ func Raw(w io.Writer) io.Writer {
 // EscapeLine escapes all control characters, so that the text cannot forge another line.
 func EscapeLine(text string) string { return escape(text, "") }
 
-// escape replaces each C0 or C1 control character that is not in allowed with a JSON-compatible
-// escape such as \u001b. It replaces each byte of invalid UTF-8 with an escape such as \x9b.
+// escape replaces C0 and C1 control characters with JSON-compatible escapes such as \u001b, except
+// for the characters in the "allowed" string. It replaces each byte of invalid UTF-8 with an escape
+// such as \x9b.
 func escape(text, allowed string) string {
 	var b strings.Builder
 	b.Grow(len(text))

@@ -109,7 +109,8 @@ func WriteData(w io.Writer, f Format, v any) error {
 		return err
 	}
 	if f == YAML {
-		// The YAML parser rejects the control characters that JSON leaves unescaped.
+		// Escape the remaining control characters, because JSON leaves some unescaped and the YAML
+		// parser rejects them.
 		if data, err = yaml.JSONToYAML([]byte(EscapeLine(string(data)))); err != nil {
 			return err
 		}

@@ -32,8 +32,8 @@ func NewSheet(w io.Writer) Sheet {
 // shrink before other columns are omitted.
 const gap, minColumnWidth = 2, 8
 
-// maxRecordRows is the maximum number of rows that a record takes in a table. It fits a
-// 63-character name in the narrowest column.
+// maxRecordRows is the maximum number of lines that one record takes in a table when its cells
+// wrap. That is enough for a 63-character name in the narrowest column.
 const maxRecordRows = 9
 
 // WriteTable prints a header line and one line per record.
@@ -79,8 +79,8 @@ func WriteFields[T any](s Sheet, record T, columns []Column[T]) error {
 	return WriteAligned(s, lines)
 }
 
-// widthsOf returns the width that each column needs for its cells, with least as the minimum
-// widths.
+// widthsOf returns the width that each column needs for its cells. The optional arguments are the
+// columns' minimum widths.
 func widthsOf(lines [][]Cell, least ...int) []int {
 	widths := slices.Clone(least)
 	for _, line := range lines {
@@ -120,8 +120,8 @@ func (s Sheet) fit(widths []int) {
 	}
 }
 
-// WriteAligned prints lines with every cell except the last padded to its column's width. least
-// gives minimum column widths, which apply if there is space.
+// WriteAligned prints lines of cells, and pads every cell except the last to its column's width.
+// The optional arguments are minimum column widths, which apply if there is space.
 func WriteAligned(s Sheet, lines [][]Cell, least ...int) error {
 	widths := widthsOf(lines, least...)
 	s.fit(widths)
@@ -191,7 +191,7 @@ func fold(text string, width int) (parts []string) {
 	return append(parts, string(rest))
 }
 
-// lastIndex returns the index of the last rune in text that is one of marks, or -1.
+// lastIndex returns the index of the last rune in text that occurs in the "marks" string, or -1.
 func lastIndex(text []rune, marks string) int {
 	for i := len(text) - 1; i >= 0; i-- {
 		if strings.ContainsRune(marks, text[i]) {

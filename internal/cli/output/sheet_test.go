@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Folding loses no text and keeps punctuation in place.
+// Wrapping a cell's text loses no characters and keeps punctuation in place.
 func TestFold(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "", "12345678": "12345678", "192.168.100.112": "192.168.|100.112", "100GiB/513GiB": "100GiB/|513GiB",

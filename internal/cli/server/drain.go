@@ -91,7 +91,7 @@ func drainEffects(v *argonv1.ServerView) (lines []string) {
 	return lines
 }
 
-// waitDrained waits until the drain is complete, and shows what has yet to move.
+// waitDrained waits until the drain is complete, and shows what remains to be moved off the server.
 func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.ServerView, wait cliflag.Wait) (*argonv1.ServerView, error) {
 	name := v.GetServer().GetMeta().GetName()
 	p := sess.StartProgress("draining server " + name)

@@ -80,7 +80,7 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 	token := ""
 	if n.join != "" {
 		var err error
-		// Read the token first, so that the user is not prompted only after a slow package
+		// Read the token first, so that any prompt for it appears before the slow package
 		// installation.
 		if token, err = ReadToken(ctx, sess, n.token); err != nil {
 			return err

@@ -51,7 +51,7 @@ func ReadToken(ctx context.Context, sess *session.Session, given string) (string
 	return token, nil
 }
 
-// AddJoinFlags adds the flags that describe this server to init and join.
+// AddJoinFlags adds the flags with which `argon init` and `argon join` describe this server.
 func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness *bool) {
 	cmd.Flags().StringVar(address, "address", "", "IP address or hostname at which other servers reach this one (default: autodetected)")
 	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's dedicated link for volume data")

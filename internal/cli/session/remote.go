@@ -29,8 +29,8 @@ func (s *Session) CredentialsDir() (string, error) {
 }
 
 // listedServers returns the server addresses saved with the client certificate. It returns "" if
-// the command should use the local server instead: no certificate directory was specified, and
-// either a local server is running or ARGON_DIR is set.
+// the command should use the local server instead. That is the case if no certificate directory was
+// specified, and either a local server is running or ARGON_DIR is set.
 func (s *Session) listedServers() string {
 	if cmp.Or(s.Certs, os.Getenv("ARGON_CERTS")) == "" {
 		if _, err := os.Lstat(client.SocketPath(client.DefaultDir)); err == nil || os.Getenv("ARGON_DIR") != "" {
@@ -51,8 +51,9 @@ func (s *Session) listedServers() string {
 // refreshTimeout bounds the time that refreshServers adds to a command.
 const refreshTimeout = 2 * time.Second
 
-// refreshServers updates the server list saved with the client certificate, and puts the server
-// that responded first. The command has already succeeded, so errors are ignored.
+// refreshServers updates the server list saved with the client certificate, and moves the
+// responding server to the front of the list. The command has already succeeded, so errors are
+// ignored.
 func (s *Session) refreshServers(ctx context.Context, c *client.Client) {
 	answered := c.LastServer()
 	dir, err := s.CredentialsDir()

@@ -43,8 +43,8 @@ func (m *MachineFlag) add(sess *session.Session, cmd *cobra.Command) {
 	completion.Flag(sess, cmd, "machine", completion.MachineNames)
 }
 
-// takes requires the arguments VOLUME NAME or VOLUME/NAME, or only NAME with --machine. If several
-// is true, more names may follow.
+// takes returns a validator that requires the arguments VOLUME NAME or VOLUME/NAME, or only NAME
+// with --machine. If the "several" parameter is true, more names may follow.
 func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		names := []string{"VOLUME", "NAME"}
@@ -73,7 +73,8 @@ func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
 // machine.
 type snapshotPath struct{ volume, name string }
 
-// paths parses command-line arguments that the takes method has already validated.
+// paths parses command-line arguments into snapshot paths. The arguments must already have been
+// validated by MachineFlag.takes.
 func (m *MachineFlag) paths(args []string) []snapshotPath {
 	volume, inPath := "", m.name == "" && strings.Contains(args[0], "/")
 	if m.name == "" && !inPath {
@@ -350,8 +351,8 @@ func SplitPath(path string) (volume, name string, ok bool) {
 	return volume, name, ok && volume != "" && name != "" && !strings.Contains(name, "/")
 }
 
-// Complete completes a volume name and then that volume's snapshots, or the snapshots of the
-// machine that m names.
+// Complete returns a shell completion function that offers volume names and then that volume's
+// snapshots. With --machine, it offers the machine's snapshots.
 func Complete(sess *session.Session, m *MachineFlag) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		req := &argonv1.ListSnapshotsRequest{}

@@ -67,7 +67,7 @@ read from its directory.`,
 	return cmd
 }
 
-// download writes a bundle to w and returns the items that it lacks.
+// download writes a support bundle to w, and returns the items that are missing from the bundle.
 func download(ctx context.Context, sess *session.Session, c *client.Client, dir string, w io.Writer) (missing []string, err error) {
 	line := sess.StartProgress("requesting cluster state")
 	defer line.Stop()
@@ -95,8 +95,9 @@ func download(ctx context.Context, sess *session.Session, c *client.Client, dir 
 	return missing, stream.Err()
 }
 
-// writeOffline writes a bundle that contains only the local server's log if cause indicates that
-// the local server is unreachable. Otherwise it returns cause.
+// writeOffline handles a failed request for a support bundle. If the given error means that the
+// local server is unreachable, it writes a bundle that contains only that server's log. Otherwise
+// it returns the error.
 func writeOffline(ctx context.Context, sess *session.Session, cause error, dir string, w io.Writer) (missing []string, err error) {
 	var unreachable *client.UnreachableError
 	if !errors.As(cause, &unreachable) || !unreachable.Local {

@@ -25,9 +25,9 @@ const ImportChunk = 256 << 10
 // ImportStream is the stream of an import.
 type ImportStream[Req, Res any] = *connect.BidiStreamForClient[Req, Res]
 
-// Upload runs send on a new stream, and returns the first response for which isResult is true. If
-// both the sender and the server fail, Upload returns the sender's error, because the server can
-// report only that the client disconnected.
+// Upload opens a stream, runs the "send" function on it, and returns the first response for which
+// isResult is true. If both the sender and the server fail, Upload returns the sender's error,
+// because the server can report only that the client disconnected.
 //
 // If the import fails, Upload does not wait for a sender that is blocked reading its input, such as
 // standard input. Only the end of the process can interrupt that read.
@@ -136,7 +136,7 @@ func CloseSources(list []*source) {
 	}
 }
 
-// SendData reads data to the end and passes it to send in chunks.
+// SendData reads all of the data and passes it in chunks to the "send" function.
 func SendData(data io.Reader, send func(piece []byte) error) error {
 	buf := make([]byte, ImportChunk)
 	for {

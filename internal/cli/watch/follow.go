@@ -9,8 +9,9 @@ import (
 	"connectrpc.com/connect"
 )
 
-// Until calls check with each response of a watch stream, and periodically with the latest one,
-// until check reports done. If the server becomes unreachable, it reconnects to the next one.
+// Until follows a watch stream until the "check" function reports that the wait is over. It calls
+// that function with each response, and periodically with the latest one. If the server becomes
+// unreachable, Until reconnects to the next server.
 func Until[Req, Res any](
 	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
 	check func(*Res) (done bool, err error),

@@ -16,7 +16,8 @@ import (
 // PollInterval is how often a waiting command checks its condition.
 const PollInterval = 200 * time.Millisecond
 
-// Volume waits until want accepts the volume, and shows the volume's activity in the meantime.
+// Volume waits until the named volume satisfies the "want" predicate, and shows the volume's
+// activity in the meantime.
 func Volume(ctx context.Context, sess *session.Session, c *client.Client, name string, want func(*argonv1.Volume) bool) (v *argonv1.VolumeView, err error) {
 	p := sess.StartProgress("volume " + name)
 	defer p.Stop()
@@ -28,7 +29,7 @@ func Volume(ctx context.Context, sess *session.Session, c *client.Client, name s
 	return v, err
 }
 
-// poll calls done repeatedly until it returns true or an error.
+// poll calls the given function repeatedly until it returns true or an error.
 func poll(ctx context.Context, done func() (bool, error)) error {
 	tick := time.NewTicker(PollInterval)
 	defer tick.Stop()

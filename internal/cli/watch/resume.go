@@ -13,7 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file resumes follow streams across daemon reloads and server failures.
+// This file resumes the streams of commands that run in follow mode (-f) after a daemon reload or a
+// server failure.
 
 const (
 	// followOutage is how long `events -f` and `logs -f` try to reconnect.
@@ -34,9 +35,9 @@ func streamError(ctx context.Context, err error) error {
 	return err
 }
 
-// reconnecting calls attempt again whenever a stream breaks. It stops when no attempt has connected
-// for the duration given by outage. If the very first attempt does not connect, its error is
-// returned without a retry.
+// reconnecting calls the "attempt" function again whenever a stream breaks. It gives up when no
+// attempt has connected for the "outage" duration. If the very first attempt does not connect, its
+// error is returned without a retry.
 func reconnecting(ctx context.Context, outage time.Duration, attempt func() (connected bool, err error)) error {
 	var broke time.Time
 	for failures := 1; ; failures++ {
@@ -66,8 +67,8 @@ type Resumable[Req, Res any] struct {
 	// Advance updates Req to resume after a response. It returns false if it cannot, because the
 	// server is too old or the stream is not in follow mode.
 	Advance func(*Res) bool
-	// Finite is set if the server ends the stream normally. Otherwise a normal end means that the
-	// daemon is stopping.
+	// Finite is set if the server is expected to end the stream. If Finite is not set, a stream
+	// that ends without an error means that the daemon is stopping.
 	Finite bool
 }
 

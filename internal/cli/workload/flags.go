@@ -33,8 +33,8 @@ func AppArgs(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// ParseAppVolumes parses NAME:PATH[:ro|:rw][,OPTION...]. A volume that is among the existing
-// ones keeps the options that are not given.
+// ParseAppVolumes parses NAME:PATH[:ro|:rw][,OPTION...]. If a volume is already in the "existing"
+// list, options that are not given keep their current values.
 func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*argonv1.AppVolume, err error) {
 	for _, spec := range specs {
 		name, path, options, err := splitVolumeSpec(spec)

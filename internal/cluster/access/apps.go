@@ -18,8 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
-// appGuard protects one member of the app etcd. It limits the cost of every request, and limits a
-// confined server to the apps assigned to it (docs/decisions/0069).
+// appGuard protects one member of the etcd cluster that stores app data. It limits the cost of
+// every request, and gives a confined server access only to the apps assigned to that server
+// (docs/decisions/0069).
 type appGuard struct {
 	confinement *Policy
 	// etcd is nil until the member has started.
@@ -31,11 +32,12 @@ type appGuard struct {
 	leases  appetcd.LeaseCount
 }
 
-// unlimitedContainers is the container count used for a server that is not confined. It is large
-// enough to impose no limit.
+// unlimitedContainers is the container count assumed for a server that is not confined. A server's
+// limits are multiplied by its container count, so this large value removes them in effect.
 const unlimitedContainers = 1 << 30
 
-// ProtectApps replaces the access checks in config with those for a member of the app etcd.
+// ProtectApps replaces the access checks in config with those for the etcd cluster that stores app
+// data.
 func (c *Policy) ProtectApps(config *etcd.Config) {
 	guard := &appGuard{confinement: c}
 	config.Interceptors, config.Started = guard.options(config.ServerID), &guard.etcd
@@ -45,7 +47,8 @@ func (g *appGuard) options(self string) []grpc.ServerOption {
 	return append(g.confinement.membersOnly(self), grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream))
 }
 
-// server returns the member while it runs. etcd panics if its store is read after it has stopped.
+// server returns the local etcd server, or an error if it is not running, because etcd panics if
+// its store is read after it has stopped.
 func (g *appGuard) server() (*etcdserver.EtcdServer, error) {
 	e := g.etcd.Load()
 	if e == nil || chans.IsClosed(e.Embedded.Server.StoppingNotify()) {
@@ -82,14 +85,15 @@ func (g *appGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	return res, err
 }
 
-// confines reports whether the catalog marks a server as confined. A member of this etcd never
-// counts as confined, because it already has all the data and may have to transfer its leadership.
+// confines reports whether the catalog marks a server as confined. A server that is a member of the
+// apps' etcd never counts as confined, because it already has all the data and may have to transfer
+// its raft leadership.
 func (g *appGuard) confines(serverID string, confinedCert bool) bool {
 	return g.confinement.confines(serverID, confinedCert) && !g.etcd.Load().HasMember(serverID)
 }
 
-// authorize checks a message from or to a server. It returns the server's scope, or nil if the
-// server is not confined.
+// authorize checks a message from or to a server. It returns the set of apps that the server may
+// access, or nil if the server is not confined.
 func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert bool, message any) (appetcd.Scope, error) {
 	if !g.confines(serverID, confinedCert) {
 		return nil, nil
@@ -98,7 +102,9 @@ func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert 
 	if err != nil || scope.Check(message) == nil {
 		return scope, err
 	}
-	// The roles, the assignment or the app's number may be newer than this voter's applied state.
+	// This voter's view of the catalog may be stale, so catch up before denying the request. The
+	// view may lack a change to the server's roles, to an instance's assignment, or to the number
+	// that identifies the app in etcd.
 	if err := g.catchUp(ctx); err != nil || !g.confines(serverID, confinedCert) {
 		return nil, err
 	}
@@ -147,9 +153,9 @@ func (g *appGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, e
 	return scope, nil
 }
 
-// containers returns the number of containers by which a server's per-container limits are
-// multiplied: one for each instance that is assigned to the server, and one more for an instance
-// that has just arrived or left.
+// containers returns the factor by which the per-container limits are multiplied to get a server's
+// limits. It is the number of instances assigned to the server, plus one for an instance that has
+// just arrived or left.
 func (g *appGuard) containers(serverID string, confinedCert bool) int64 {
 	if !g.confines(serverID, confinedCert) {
 		return unlimitedContainers
@@ -186,7 +192,8 @@ func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServer
 	ctx, end := context.WithCancelCause(ss.Context())
 	defer end(nil)
 	serverID, confinedCert := caller(ctx)
-	// Every stream is wrapped, because its server may lose the vote role while it is open.
+	// Wrap every stream, even from a server that is not confined, because the server may lose the
+	// vote role while the stream is open.
 	var guarded grpc.ServerStream = scopedStream{etcd.StreamWithContext(ctx, ss), end, g, serverID, confinedCert}
 	if info.FullMethod == etcdserverpb.Watch_Watch_FullMethodName {
 		budget, _ := g.budgets.LoadOrStore(serverID, &appetcd.ServerBudget{})
@@ -210,9 +217,9 @@ func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServer
 	return err
 }
 
-// measuredStream applies the size limit of an ordinary read to a streamed read. Chunking is no
-// protection: etcd sizes each chunk by the previous one, so a client can make a chunk as large as
-// the whole range.
+// measuredStream applies the size limit of an ordinary read to a streamed read. The limit is needed
+// even though the response is sent in chunks: etcd derives each chunk's size from the previous
+// chunk, so a client can make a chunk as large as the whole range.
 type measuredStream struct {
 	grpc.ServerStream
 	guard *appGuard
@@ -229,7 +236,8 @@ func (s measuredStream) RecvMsg(m any) error {
 	return appetcd.CheckCost(s.Context(), server.KV(), m)
 }
 
-// watchStream accounts for a watch stream's requests and responses in the calling server's budget.
+// watchStream counts a watch stream's requests and responses toward the calling server's resource
+// limits.
 type watchStream struct {
 	grpc.ServerStream
 	end   context.CancelCauseFunc
@@ -264,8 +272,9 @@ func (s watchStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// scopedStream ends at the first message about an app that the calling server may not access. That
-// includes a watch event for an app that has left the server since the watch was created.
+// scopedStream ends at the first message about an app that the calling server is not allowed to
+// access. That includes a watch event for an app that has left the server since the watch was
+// created.
 type scopedStream struct {
 	grpc.ServerStream
 	end          context.CancelCauseFunc

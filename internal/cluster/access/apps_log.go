@@ -13,14 +13,15 @@ import (
 const (
 	// logBytesPerEntry limits the average size of the entries in the app etcd's raft log.
 	logBytesPerEntry = 64 << 10
-	// paddingKey never exists, so deleting it takes a log entry but creates no revision.
+	// paddingKey is a key that never exists. Deleting it therefore adds an entry to the raft log
+	// without creating a revision.
 	paddingKey = "padding"
 )
 
-// padLog appends one empty entry to the raft log for each logBytesPerEntry of a request. Every
-// member keeps the last CatchUpEntries in memory whatever their size, so large requests would
-// otherwise hold gigabytes (docs/decisions/0069). It must run before the request, which a client
-// can cancel after it has been proposed.
+// padLog appends one no-op entry to the raft log for every logBytesPerEntry bytes of a request.
+// Every etcd member keeps a fixed number of recent entries (CatchUpEntries) in memory whatever
+// their size, so without padding, large requests would hold gigabytes (docs/decisions/0069). padLog
+// must run before the request, because a client can cancel the request after it has been proposed.
 func padLog(ctx context.Context, server *etcdserver.EtcdServer, request any) error {
 	message, _ := request.(proto.Message)
 	var proposals errgroup.Group // concurrent proposals share one write to disk

@@ -13,16 +13,17 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
-// The limits of one confined server at the client port of each etcd (docs/decisions/0066). A server
-// normally has one connection, and a few streams for each container that uses the app etcd.
+// These limits apply to each confined server at the client port of each etcd (docs/decisions/0066).
+// A server normally has one connection, and a few streams for each container that uses the apps'
+// etcd.
 const (
 	MaxEtcdConnections = 64
 	maxEtcdRequests    = 16384
 	maxEtcdBytes       = 256 << 20
 )
 
-// limits returns the options that limit confined servers at an etcd's client port. They replace
-// etcd's own TLS credentials with equivalent ones.
+// limits returns the gRPC server options that enforce the limits on confined servers at an etcd's
+// client port. The options replace etcd's own TLS credentials with equivalent ones.
 func (c *Policy) limits(info transport.TLSInfo) ([]grpc.ServerOption, error) {
 	info.MinVersion = tls.VersionTLS13
 	config, err := info.ServerConfig()

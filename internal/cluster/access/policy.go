@@ -34,7 +34,8 @@ type Policy struct {
 	etcd atomic.Pointer[etcd.Server]
 	// Pending limits unauthenticated connections to all ports of this server.
 	Pending *peerlimit.Pending
-	// PortLimits apply at each etcd's client port, and MaxLeases to each app. Tests lower them.
+	// PortLimits apply at each etcd's client port, and MaxLeases applies to each app. Tests lower
+	// both.
 	PortLimits peerlimit.Limits
 	MaxLeases  int
 }
@@ -51,7 +52,7 @@ func (c *Policy) Init(log *slog.Logger) {
 	}
 }
 
-// backend returns this voter's catalog for a request to the gateway.
+// backend returns this voter's access to the catalog, for serving a confined server's RPC.
 func (c *Policy) backend() (confined.Backend, error) {
 	e := c.etcd.Load()
 	if e == nil || chans.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
@@ -129,8 +130,8 @@ func (c *Policy) catchUp(ctx context.Context) error {
 }
 
 // confines reports whether a server is confined. It uses the server's record if this voter has it,
-// and the certificate only otherwise, because a connection keeps its original certificate long
-// after the server's roles have changed.
+// and falls back to the certificate otherwise. The record is preferred because a connection keeps
+// its original certificate long after the server's roles have changed.
 func (c *Policy) confines(serverID string, confinedCert bool) bool {
 	st := c.State()
 	if st == nil || !st.Servers.Has(serverID) {
@@ -139,7 +140,7 @@ func (c *Policy) confines(serverID string, confinedCert bool) bool {
 	return record.Confined(st.Servers.Get(serverID)) && !c.isEtcdMember(serverID)
 }
 
-// checkDirect refuses a confined server's request to etcd itself, whatever the request is.
+// checkDirect rejects every request that a confined server sends directly to the etcd API.
 func (c *Policy) checkDirect(ctx context.Context, serverID string, confinedCert bool, method string) error {
 	if !c.confines(serverID, confinedCert) {
 		return nil
@@ -165,8 +166,8 @@ func (c *Policy) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	return handler(srv, directStream{etcd.StreamWithContext(ctx, ss), end, check})
 }
 
-// directStream is a stream to the etcd API, as opposed to the gateway. It ends at the first message
-// after the calling server has lost the vote role.
+// directStream is a stream to the etcd API itself, as opposed to the RPCs that are provided for
+// confined servers. It ends at the first message after the calling server has lost the vote role.
 type directStream struct {
 	grpc.ServerStream
 	end   context.CancelFunc

@@ -23,9 +23,9 @@ import (
 // by force. The server is then refused everywhere, as if it had no record.
 const RevokedSerial = "revoked"
 
-// membersOnly returns the interceptors that reject removed servers. self is the ID of the server
-// that runs the etcd. It is always allowed, because it has the data files anyway and because
-// fetching newer records would make it call itself recursively.
+// membersOnly returns the interceptors that reject removed servers. The argument is the ID of the
+// server that runs this etcd. That server is always allowed, because it has the data files anyway,
+// and because checking it against newer records would make it call its own etcd recursively.
 func (c *Policy) membersOnly(self string) []grpc.ServerOption {
 	unary := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if who, _ := caller(ctx); who != self {
@@ -60,8 +60,9 @@ func (c *Policy) CheckMember(ctx context.Context, serverID string) error {
 	return etcd.ErrRemovedServer
 }
 
-// Knows reports whether a server is in this voter's records. A server that is still a member of the
-// catalog etcd also counts, because it may have to hand over to the voter that replaces it.
+// Knows reports whether a server is in this voter's records. A removed server that is still a
+// member of the catalog's etcd also counts, because it may have to hand its duties over to the
+// voter that replaces it.
 func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	st := c.State()
 	if st != nil && st.Servers.Has(serverID) {

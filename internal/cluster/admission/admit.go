@@ -38,9 +38,10 @@ func NewAdmitter(session func() (*etcd.Session, error), now func() time.Time, lo
 // maxAdmitAttempts limits the attempts at an admission that conflicts with concurrent admissions.
 const maxAdmitAttempts = 20
 
-// Admit is the member's side of Join. It records the token's use in the transaction that creates
-// the server's record, so a token cannot admit more servers than it allows. It returns ErrToken if
-// the token is invalid, and catalog.ErrExists if the name or the address is taken.
+// Admit handles a Join request on a server that is already in the cluster. It records the token's
+// use in the transaction that creates the new server's record, so a token cannot admit more servers
+// than it allows. It returns ErrToken if the token is invalid, and catalog.ErrExists if the name or
+// the address is taken.
 func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	p, err := a.session()
 	if err != nil {
@@ -50,8 +51,8 @@ func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argon
 	if err != nil {
 		return nil, err
 	}
-	// All admissions write one common record. With hundreds in parallel, each commit would force
-	// all others to retry.
+	// Admit one server at a time. All admissions write one common record, so with hundreds in
+	// parallel, each commit would force all others to retry.
 	select {
 	case a.admitting <- struct{}{}:
 		defer func() { <-a.admitting }()
@@ -107,8 +108,9 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err := CheckConflicts(server, servers); err != nil {
 		return nil, err
 	}
-	// List networks after servers. Creating a network also updates the oldest server's record, so a
-	// concurrent creation causes a conflict.
+	// List networks after servers, so that no new network is missed. Creating a network updates the
+	// oldest server's record, which this admission also writes, so a network that is created after
+	// the listing causes a conflict.
 	networks, err := p.Store.Networks.List(ctx)
 	if err != nil {
 		return nil, err
@@ -126,8 +128,8 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	}
 	pki.RecordCertificate(server, cert, record.CAIDs(c))
 	recordTokenUse(rec, server.GetMeta().GetId())
-	// Writing the oldest server's record makes concurrent admissions conflict, which keeps
-	// addresses unique.
+	// Every admission also writes the oldest server's record, so that concurrent admissions
+	// conflict. Otherwise two servers could join with the same address.
 	txn := p.Store.Txn().Put(rec)
 	if len(servers) > 0 {
 		txn.Put(servers[0])
@@ -189,7 +191,8 @@ func checkLoopback(s *argonv1.Server, own string) error {
 	return nil
 }
 
-// RecordError means that the record of a server prevents a join until that server is removed.
+// RecordError means that an existing server's record prevents a join. The join cannot succeed until
+// that server is removed.
 type RecordError struct {
 	// Server is the name of the server.
 	Server string

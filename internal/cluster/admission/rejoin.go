@@ -12,9 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// previousRecord returns the record of a joining server that presents a certificate from an earlier
-// incarnation of the cluster (before a recovery replaced the CA), or nil if it presents none. If
-// the catalog has no record of that server, the result has only an ID and no revision.
+// previousRecord returns the existing record of a server that rejoins after a cluster recovery.
+// Such a server presents a certificate from the CA that the recovery replaced. The result is nil if
+// the server presents no such certificate. If the catalog has no record of that server, the result
+// has only an ID and no revision.
 func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
 	if req.GetFormerCertificatePem() == "" {
 		return nil, nil

@@ -58,7 +58,8 @@ func SaveResponse(d identity.Dir, res *argonv1.AdmitResponse, key crypto.Signer,
 	return creds, nil
 }
 
-// Request asks the member at address for admission, trusting only the CA that the token pins.
+// Request asks the cluster member at the given address to admit this server. It trusts only the CA
+// whose fingerprint is in the join token.
 func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
@@ -67,8 +68,8 @@ func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitR
 		TLSHandshakeTimeout: dialTimeout,
 		TLSClientConfig: &tls.Config{
 			MinVersion: tls.VersionTLS13,
-			// VerifyConnection verifies the peer instead, because the token pins the CA and the
-			// address may be that of any server.
+			// Skip the standard verification and use VerifyConnection instead, because the join
+			// token pins the CA and the address may be that of any server.
 			InsecureSkipVerify: true,
 			VerifyConnection:   tok.verify,
 		},

@@ -95,8 +95,8 @@ func (t Token) secretHash() []byte {
 	return h[:]
 }
 
-// check validates the token against its record. A caller without the secret learns nothing about
-// the token.
+// check validates the token against its catalog record. The error reveals nothing about the token
+// to a caller that does not know the secret.
 func (t Token) check(rec *argonv1.Token, now time.Time) error {
 	switch {
 	case subtle.ConstantTimeCompare(t.secretHash(), rec.GetSecretHash()) != 1:
@@ -167,9 +167,9 @@ func tokenRecord(ctx context.Context, p *etcd.Session, tok Token, now time.Time)
 	return rec, tok.check(rec, now)
 }
 
-// CreateToken creates a token that admits the given number of servers within ttl, with at most the
-// given roles. An empty list allows all roles. Only the hash of the secret is stored, so the
-// returned text cannot be retrieved later.
+// CreateToken creates a join token that admits the given number of servers and expires after ttl.
+// The servers can have only the given roles; an empty list allows all roles. Only the hash of the
+// secret is stored, so the returned text cannot be retrieved later.
 func (a *Admitter) CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (string, *argonv1.Token, error) {
 	p, err := a.session()
 	if err != nil {

@@ -15,9 +15,10 @@ import (
 const (
 	// MaxWatches is the number of watches on all streams, and MaxWatchStreams the number of streams.
 	MaxWatches, MaxWatchStreams = 1024, 32
-	// MaxLeases is the number of live leases that a container has granted.
+	// MaxLeases is the maximum number of live etcd leases that one container may have created.
 	MaxLeases = 1024
-	// MaxBacklogBytes is the output that may wait for the container to read it.
+	// MaxBacklogBytes is the maximum size of the responses that are buffered until the container
+	// reads them.
 	MaxBacklogBytes = 32 << 20
 
 	maxKeepAliveStreams = 64
@@ -25,8 +26,8 @@ const (
 	// maxAppLeases limits the live leases of an app, including those granted by containers that
 	// have since exited.
 	maxAppLeases = 32768
-	// smallCalls and largeCalls limit a container's concurrent calls to etcd that load little and
-	// much data (see footprint.small). Further calls wait.
+	// smallCalls limits a container's concurrent etcd calls that load little data (see
+	// footprint.small), and largeCalls limits its other concurrent calls. Further calls wait.
 	smallCalls, largeCalls = 16, 2
 )
 
@@ -68,7 +69,8 @@ type budget struct {
 	small, large chan struct{}
 
 	leaseMu sync.Mutex
-	// leases are the leases that the container has granted and that may be alive.
+	// leases holds the IDs of the etcd leases that the container has created and that might not
+	// have expired yet.
 	leases map[int64]bool
 	// grantsLeft is the number of leases that may be granted before the live leases are counted
 	// again.

@@ -20,9 +20,9 @@ const (
 	// maxOperations limits the comparisons and operations of a transaction, including nested ones.
 	// etcd's default allows 3 x 128.
 	maxOperations = 512
-	// maxReadsPerKey limits how often a transaction may read the same key. It bounds how far the
-	// response can exceed its measured size if data is written after the measurement, whether
-	// concurrently or by the transaction itself.
+	// maxReadsPerKey limits how often a transaction may read the same key. Data can be written
+	// after a transaction's response size has been estimated, either concurrently or by the
+	// transaction itself. This limit bounds how far the response can then exceed the estimate.
 	maxReadsPerKey = 4
 	// entryOverhead is the encoded size of a key's revisions, version and lease.
 	entryOverhead = 32
@@ -38,9 +38,11 @@ var (
 	errRepeatedReads     = status.Errorf(codes.InvalidArgument, "transaction reads a key more than %d times, which exceeds the limit", maxReadsPerKey)
 )
 
-// footprint lists what a request loads. Both branches of a transaction count.
+// footprint lists the key ranges that an etcd request loads into memory. For a transaction, it
+// includes both the success and the failure branch.
 type footprint struct {
-	// reads stay in memory until the response is sent; scans are comparisons of whole ranges.
+	// reads are the range reads, whose results stay in memory until the response is sent. scans are
+	// the transaction comparisons that cover a whole key range.
 	reads, scans []*etcdserverpb.RangeRequest
 	operations   int
 }
@@ -107,8 +109,9 @@ func (f *footprint) small() bool {
 	return len(f.reads) <= 2 && len(f.scans) == 0
 }
 
-// repeatsReads reports whether more than maxReadsPerKey reads include the same key. Ranges overlap
-// most at the start of one of them.
+// repeatsReads reports whether any key is included in more than maxReadsPerKey reads. It checks
+// only the start key of each range, because the greatest overlap always occurs at one of those
+// keys.
 func (f *footprint) repeatsReads() bool {
 	for _, start := range f.reads {
 		count := 0
@@ -125,8 +128,9 @@ func (f *footprint) repeatsReads() bool {
 	return false
 }
 
-// CheckCost rejects a request that would make the etcd member with this store load too much app
-// data. It accepts requests of every other kind. Errors are gRPC statuses.
+// CheckCost rejects a request that would load too much app data into the memory of an etcd member.
+// store is that member's key-value store. CheckCost accepts all other requests. Errors are gRPC
+// statuses.
 func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 	f := footprintOf(request)
 	switch {

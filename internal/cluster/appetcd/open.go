@@ -19,12 +19,13 @@ const (
 	// FullKey exists while puts are blocked for all apps.
 	FullKey       = "full"
 	fullKeyPrefix = "full/"
-	// maxNumber is the largest app number that fits in the upper bits of a positive lease ID.
+	// maxNumber is the largest number that can be assigned to an app. The number must fit in the
+	// upper bits of a positive lease ID.
 	maxNumber = 1<<(63-leaseBits) - 1
 )
 
-// App is one container's handle on the data of its app. All spaces of an App share the limits of
-// that container.
+// App is one container's handle on its app's data in etcd. All key partitions (see Space) that are
+// opened through an App share that container's resource limits.
 type App struct {
 	etcd   *clientv3.Client
 	id     string
@@ -46,8 +47,8 @@ func Open(ctx context.Context, etcd *clientv3.Client, appID string) (*App, error
 	return p, nil
 }
 
-// loadOrRegister reads the app's number or, if it has none, tries to register one. The attempt may
-// lose to a concurrent registration.
+// loadOrRegister reads the numeric ID that is registered for the app in etcd. If the app has none,
+// it tries to register one, which can fail because of a concurrent registration.
 func (p *App) loadOrRegister(ctx context.Context) error {
 	own := numberPrefix + p.id
 	res, err := p.etcd.Txn(ctx).Then(clientv3.OpGet(own), clientv3.OpGet(lastNumberKey)).Commit()
@@ -72,8 +73,9 @@ func (p *App) loadOrRegister(ctx context.Context) error {
 	return clientv3.ContextError(ctx, err) // The next call reads the result.
 }
 
-// registration returns the transaction that assigns a number to an app. It succeeds only if the app
-// has none and the number is the next one, which Scope relies on.
+// registration returns the transaction that assigns a numeric ID to an app. The transaction
+// succeeds only if the app has no number yet and the given number is the next in sequence. Scope
+// relies on these conditions.
 func registration(appID string, number int64) *etcdserverpb.TxnRequest {
 	isNext := absent(lastNumberKey)
 	if number > 1 {

@@ -18,7 +18,8 @@ import (
 // app has none yet.
 type Scope map[string]int64
 
-// NumberOf returns the number of an app, or 0 if it has none yet. A number never changes.
+// NumberOf returns the numeric ID that is registered for an app in etcd, or 0 if the app has none
+// yet. An app's number never changes.
 func NumberOf(ctx context.Context, store mvcc.ReadView, appID string) (int64, error) {
 	res, err := store.Range(ctx, []byte(numberPrefix+appID), nil, mvcc.RangeOptions{})
 	if err != nil {

@@ -18,16 +18,17 @@ import (
 // (docs/decisions/0069).
 
 const (
-	// MaxLeasesAtVoter is the number of an app's live leases at which a voter refuses further
-	// grants to a confined server. It is higher than maxAppLeases, the limit that containers
-	// normally reach first.
+	// MaxLeasesAtVoter is the per-app limit on live etcd leases that a voter enforces on grant
+	// requests from confined servers. It is higher than maxAppLeases, so containers normally reach
+	// that limit first.
 	MaxLeasesAtVoter = 2 * maxAppLeases
 	// leaseRecount is how long a count of the live leases is cached.
 	leaseRecount = time.Second
 )
 
-// errServerWatchStreams has the code Unavailable so that clients retry. The limit may be about to
-// rise, if the voter has not seen a newly assigned instance yet.
+// errServerWatchStreams has the code Unavailable so that clients retry. A retry can succeed because
+// a server's limit grows with its instances, and the voter might not have seen a newly assigned
+// instance yet.
 var errServerWatchStreams = status.Errorf(codes.Unavailable, "too many watch streams from one server (limit: %d per container)", MaxWatchStreams)
 
 // ServerBudget counts the watches of one server at one member of the shared etcd. The zero value
@@ -39,9 +40,9 @@ type ServerBudget struct {
 	catchUp Gauge
 }
 
-// OpenStream counts a new watch stream against the budget. The caller must close the result.
-// containers returns the current number of containers by which the server's per-container limits
-// are multiplied.
+// OpenStream counts a new watch stream against the budget. The caller must close the result. The
+// containers function returns the server's current number of containers. The server's limits are
+// the per-container limits multiplied by that number.
 func (b *ServerBudget) OpenStream(containers func() int64) (*ServerStream, error) {
 	if !b.streams.TryAdd(1, containers()*MaxWatchStreams) {
 		return nil, errServerWatchStreams
@@ -59,12 +60,14 @@ type ServerStream struct {
 	cost       WatchCost
 
 	mu sync.Mutex
-	// catchUp is this stream's part of budget.catchUp.
+	// catchUp is the size in bytes of the past events that this stream has requested but not yet
+	// been sent. It is included in budget.catchUp.
 	catchUp int64
 	closed  bool
 }
 
-// Request rewrites a create request before etcd sees it, so that etcd refuses a watch over the budget.
+// Request charges a request to create a watch against the server's budget, before etcd sees the
+// request. If the watch would exceed the budget, Request rewrites r so that etcd refuses it.
 func (s *ServerStream) Request(history backend.Backend, r *etcdserverpb.WatchCreateRequest) {
 	s.count.request(r, []byte(dataPrefix))
 	loaded := int64(s.cost.Request(history, r))
@@ -80,8 +83,8 @@ func (s *ServerStream) Request(history backend.Backend, r *etcdserverpb.WatchCre
 	s.catchUp += loaded
 }
 
-// Response releases the budget held by the watches that r ends and by the past events that r
-// delivers. It then calls WatchCost.Response.
+// Response releases the budget that was reserved for any watch that r cancels and for any past
+// events that r delivers. It then calls WatchCost.Response.
 func (s *ServerStream) Response(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.WatchResponse) error {
 	s.count.response(r)
 	s.mu.Lock()
@@ -110,7 +113,8 @@ func (s *ServerStream) Close() {
 type LeaseCount struct {
 	mu      sync.Mutex
 	counted time.Time
-	// byApp maps an app's number to its live leases plus the grants since they were counted.
+	// byApp maps an app's numeric ID to its number of leases: those that were live at the last
+	// count, plus those granted since.
 	byApp map[int64]int
 }
 
@@ -119,8 +123,8 @@ type LeaseLister interface {
 	LeaseLeases(context.Context, *etcdserverpb.LeaseLeasesRequest) (*etcdserverpb.LeaseLeasesResponse, error)
 }
 
-// Reserve counts a lease that is about to be granted, unless its app already has limit leases.
-// Errors are gRPC statuses.
+// Reserve counts a lease that is about to be granted. It fails if the app's number of leases has
+// already reached the given limit. Errors are gRPC statuses.
 func (c *LeaseCount) Reserve(ctx context.Context, member LeaseLister, id int64, limit int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -20,7 +20,7 @@ type Space struct {
 	// prefix is the prefix of the space's keys in the shared etcd, and end is the first key after
 	// that range.
 	prefix, end []byte
-	// leaseBase is the app's number, shifted to its position in a lease ID.
+	// leaseBase is the app's numeric ID, shifted into the upper bits of a lease ID.
 	leaseBase int64
 	// quotaChecks are the comparisons that must succeed for a put to be allowed.
 	quotaChecks []*etcdserverpb.Compare

@@ -19,8 +19,9 @@ type watchServer struct {
 	etcdserverpb.UnimplementedWatchServer
 	*Space
 	upstream etcdserverpb.WatchClient
-	// inProcess is set if the client is an in-process clientv3 client. That client never stops
-	// reading, so boundedWatcher limits its backlog instead of drain.
+	// inProcess is set if the client is a clientv3 client in this process. Such a client always
+	// reads the stream and buffers the events itself, so its unread events are limited by
+	// boundedWatcher and not by the drain function.
 	inProcess bool
 }
 
@@ -108,9 +109,9 @@ func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreaming
 	}
 }
 
-// streamError converts the error that ended an upstream stream to the error for the app. Clients
-// retry when the server is unavailable, but some do not retry on ErrNoLeader. That error therefore
-// becomes Unavailable, unless the client required a leader.
+// streamError converts the error that ended a stream to etcd into the error to return to the app.
+// It converts ErrNoLeader to Unavailable, because clients retry on Unavailable but some do not
+// retry on ErrNoLeader. A client that set etcd's require-leader option still receives ErrNoLeader.
 func streamError(ctx context.Context, err error) error {
 	if errors.Is(err, io.EOF) {
 		return nil

@@ -28,9 +28,9 @@ func newWatchCount(watches *Gauge, limit func() int64) *watchCount {
 	return &watchCount{watches: watches, limit: limit, active: map[int64]bool{}}
 }
 
-// request counts a create request against the budget. Responses to create requests must stay in
-// order, so a request over the budget is not answered here. It is rewritten to watch an empty
-// range, which etcd refuses in the right order.
+// request counts a request to create a watch against the budget. If the budget is exceeded, it
+// rewrites the request to watch an empty range, so that etcd refuses it. Refusing the request here
+// would break the rule that create requests are answered in order.
 func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -48,8 +48,9 @@ func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte
 	}
 }
 
-// response releases the watch that a response ends. etcd keeps a compacted watch in memory until the
-// client cancels it.
+// response returns a watch's share of the budget when r reports that the watch has ended. A watch
+// that failed because its revision was compacted still counts, because etcd keeps it in memory
+// until the client cancels it.
 func (c *watchCount) response(r *etcdserverpb.WatchResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

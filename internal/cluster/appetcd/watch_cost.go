@@ -63,7 +63,8 @@ func (c *WatchCost) Request(history backend.Backend, r *etcdserverpb.WatchCreate
 	return loaded
 }
 
-// catchUpBytes measures the changes that a watch starts with, without copying them.
+// catchUpBytes returns the size of the past events that etcd would load for a watch that starts at
+// an old revision. It does not copy the events.
 func catchUpBytes(history backend.Backend, r *etcdserverpb.WatchCreateRequest) int {
 	from := mvcc.RevToBytes(mvcc.Revision{Main: r.GetStartRevision()}, mvcc.NewRevBytes())
 	to := mvcc.RevToBytes(mvcc.Revision{Main: math.MaxInt64}, mvcc.NewRevBytes())
@@ -74,7 +75,8 @@ func catchUpBytes(history backend.Backend, r *etcdserverpb.WatchCreateRequest) i
 	total := 0
 	var newest []byte
 	for i, encoded := range changes {
-		// After a commit, etcd's cached read buffer repeats changes that are already in the file.
+		// Skip duplicates. After a commit, etcd's cached read buffer repeats changes that are
+		// already in the database file.
 		if bytes.Compare(revisions[i], newest) <= 0 {
 			continue
 		}

@@ -8,8 +8,8 @@ import (
 )
 
 // drainedWatch keeps reading a watch stream from etcd while the container is not reading. Otherwise
-// the voter would buffer up to 128 responses of any size for the stalled stream. Buffered here,
-// they count toward the container's backlog limit.
+// the voter would buffer up to 128 responses of any size for the stalled stream. The responses that
+// drainedWatch buffers count toward the container's limit on unread data (MaxBacklogBytes).
 type drainedWatch struct {
 	etcdserverpb.Watch_WatchClient
 	backlog *Gauge

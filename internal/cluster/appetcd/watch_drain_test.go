@@ -62,7 +62,8 @@ func TestStalledWatchEndsAtBacklog(t *testing.T) {
 	for p.Backlog().Load() < before+2<<20 && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
-	// The container now uses its whole backlog elsewhere, so the next event cannot be queued.
+	// Simulate other unread responses that use up the container's backlog limit, so that the next
+	// event cannot be queued.
 	p.Backlog().Add(3 << 20)
 	_, putErr := open(t, etcd, "p").Put(ctx, "k", "x")
 	close(stream.resume)

@@ -47,8 +47,9 @@ type Renewer struct {
 
 // This file renews a server's certificate before it expires, keeping the same key. A server with a
 // replica of the catalog signs its own certificate, and the others ask a voter. The new certificate
-// carries the serial of the one that the server joined with. The server's record identifies it by
-// that serial, so no other server needs to be notified.
+// includes the serial number of the certificate that the server joined with. The server's catalog
+// record identifies the server by that serial number, so no other server needs to be notified of a
+// renewal.
 
 const (
 	// renewCheckInterval is the maximum time between checks of the certificate.
@@ -59,13 +60,14 @@ const (
 
 var renewPauses = backoff.Exponential{Initial: 5 * time.Second, Max: time.Hour}
 
-// skewGrace is how long after startup a daemon keeps a certificate whose remaining validity exceeds
-// the maximum lifetime. If the local clock is behind, every new certificate looks like that, and
-// would otherwise be renewed again immediately.
+// skewGrace is how long after startup the daemon waits before it renews a certificate that appears
+// valid for longer than the maximum lifetime. If the local clock is behind, every new certificate
+// appears that way, so without this delay it would be renewed again immediately.
 const skewGrace = 24 * time.Hour
 
-// renewIn returns the time until a certificate must be renewed, or 0 if it is due. A certificate that
-// outlasts the maximum lifetime indicates clock skew. ran is how long this daemon has run.
+// renewIn returns the time until a certificate must be renewed, or 0 if renewal is due. A remaining
+// validity above the maximum lifetime is treated as clock skew (see skewGrace). The ran argument is
+// the daemon's uptime.
 func renewIn(expires, now time.Time, ran time.Duration) time.Duration {
 	left := expires.Sub(now)
 	if left > pki.CertificateLifetime+pki.Backdate {
@@ -171,9 +173,9 @@ func (r *Renewer) reissue(ctx context.Context, was *pki.Bundle) (*pki.Bundle, er
 	if err != nil {
 		return nil, err
 	}
-	// If this server's etcd has no leader, it may have been removed and be about to stop, so ask
-	// the voters first. Local signing remains the fallback, because every server's certificate may
-	// have expired.
+	// Ask the voters first if this server's etcd member has no leader, because the member might
+	// have been removed and be about to stop. Local signing remains the fallback, because the
+	// certificates of all servers might have expired.
 	ways := []func(context.Context, *pki.Bundle, []byte) (*x509.Certificate, error){r.signLocally, r.requestRenewal}
 	if r.Catalog.Leaderless() {
 		slices.Reverse(ways)

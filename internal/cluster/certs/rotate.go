@@ -60,8 +60,9 @@ func (i *Issuer) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 			return
 		}
 		c.CaRotation = &argonv1.CaRotation{Started: timestamppb.New(i.Now()), OtherCaCertificatePem: certPEM}
-		// Without this certificate, servers of an earlier incarnation could not learn that a later
-		// one exists.
+		// The succession certificate proves that the new CA replaces the old one. Without it,
+		// servers that were left out of an earlier recovery of the cluster could not learn that the
+		// recovered cluster exists.
 		c.SuccessionCertificatesPem = append(c.GetSuccessionCertificatesPem(), string(pki.EncodeCertificate(succession)))
 	})
 }

@@ -19,7 +19,8 @@ const (
 	maxEvent        = 16 << 10
 	// maxEvents bounds the events of one call.
 	maxEvents = 1000
-	// listCost is the write budget charged for listing events, which scans the event log.
+	// listCost is the number of bytes charged to a confined server's write rate limit for listing
+	// events. Listing is expensive because it scans the event log.
 	listCost = 256 << 10
 )
 
@@ -99,7 +100,8 @@ func (c call) listEvents(ctx context.Context, req *confinedv1.ListEventsRequest)
 	if err := c.spend(ctx, req, listCost); err != nil {
 		return nil, err
 	}
-	// A scan holds the event log in memory, and the caller can make that log large.
+	// Allow one scan at a time per server, because a scan holds the event log in memory and the
+	// caller can make that log large.
 	select {
 	case c.scanning <- struct{}{}:
 		defer func() { <-c.scanning }()
@@ -165,8 +167,8 @@ func (c call) reportVolumeStatus(ctx context.Context, req *confinedv1.ReportVolu
 	}
 	err := c.decide(ctx, func(st *catalog.State) error {
 		for _, s := range req.GetStatuses() {
-			// A former primary can still report the volume in normal operation, so return a
-			// conflict instead of denying the request.
+			// A former primary can legitimately send a late status report for the volume, so return
+			// a conflict instead of denying the request.
 			if st.Volumes.Get(s.GetVolumeId()).GetAttachment().GetServerId() != c.caller {
 				return fmt.Errorf("attachment of volume %.64q: %w", s.GetVolumeId(), catalog.ErrConflict)
 			}

@@ -34,20 +34,21 @@ type named interface {
 	GetMeta() *argonv1.Meta
 }
 
-// checker validates one update.
+// checker validates one catalog update from a confined server.
 //
-// Each rule takes three records: was is the current record, is is the requested record, and next
-// starts as a copy of was. The rule copies the fields that the caller may change from the requested
-// record to next. The update is allowed if next then equals the requested record, so a field
-// without a rule cannot be changed.
+// Each rule takes three records: "was" is the current record, "is" is the requested record, and
+// "next" starts as a copy of the current record. The rule copies the fields that the caller may
+// change from the requested record to "next". The update is allowed if "next" then equals the
+// requested record, so a field without a rule cannot be changed.
 type checker struct {
 	st     *catalog.State
 	caller string
 	update []named
 }
 
-// checkUpdate validates an update against the whole catalog and returns the records that it changes.
-// It returns catalog.ErrConflict if the caller's records are out of date, and errStale if st is.
+// checkUpdate validates an update against the whole catalog and returns the records that it
+// changes. It returns catalog.ErrConflict if the caller's records are out of date, and errStale if
+// the voter's state st is out of date.
 func checkUpdate(st *catalog.State, caller string, update []named) (changed []named, err error) {
 	if len(update) == 0 || len(update) > maxRecords {
 		return nil, denied("update %d records at once (want 1-%d)", len(update), maxRecords)

@@ -90,16 +90,16 @@ func (c checker) migration(was, is, next *argonv1.Machine) error {
 }
 
 // describes reports whether a migration report matches the assignment's current migration. The
-// compared fields must be accurate because drains and the CLI act on them: for example, a machine
-// whose migration was cancelled stays on a drained server.
+// compared fields must be accurate because drains and the CLI act on them. For example, if a report
+// says that a migration was cancelled, the machine stays on its drained server.
 func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
 	order := a.GetMigration()
 	return report.GetId() == order.GetId() && report.GetFromServerId() == a.GetServerId() &&
 		report.GetToServerId() == order.GetToServerId() && report.GetCancelled() == order.GetCancel()
 }
 
-// run allows the changes of the desired state that follow from the guest's own behaviour: it powers
-// off, is suspended or resumed, or has used its one-time boot device.
+// run lets a server change a machine's desired state to reflect that the guest has powered off, has
+// been suspended or resumed, or has used its one-time boot device.
 func (c checker) run(was, is, next *argonv1.Machine) {
 	old, requested := was.GetRun(), is.GetRun()
 	switch from, to := old.GetDesired(), requested.GetDesired(); {
@@ -160,9 +160,9 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	return checkReport(h, maxPart)
 }
 
-// checkSize refuses more vCPUs or memory than any known hardware configuration of the machine has.
-// The target of a live migration, or a server that resumes a checkpoint, would start a guest of the
-// recorded size.
+// checkSize returns an error if h has more vCPUs or memory than every known hardware configuration
+// of the machine. This matters because the target of a live migration, or a server that resumes a
+// checkpoint, starts the guest with the recorded size.
 func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	var cpus uint32
 	var memory uint64
@@ -225,8 +225,8 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	}
 	if len(was.GetSnapshots()) == 0 {
 		for volumeID, snapshotID := range is.GetSnapshots() {
-			// The snapshots are deleted with the checkpoint, so they must belong to this
-			// checkpoint.
+			// Require that the snapshots belong to this checkpoint, because deleting the checkpoint
+			// also deletes them.
 			if record.Snapshot(c.updatedVolume(volumeID), snapshotID).GetGroup() != was.GetMeta().GetId() {
 				return denied("claim snapshot %d of volume %.64q for a checkpoint that it does not belong to", snapshotID, volumeID)
 			}

@@ -104,8 +104,9 @@ func (c checker) checkAddress(own *argonv1.Server, address string) error {
 	return nil
 }
 
-// encryption refuses another server's WireGuard key: peers are configured by public key, so the
-// caller would take over that server's entry.
+// encryption rejects an update in which the caller claims another server's WireGuard public key.
+// WireGuard identifies peers by public key, so the caller would otherwise take over that server's
+// peer entry.
 func (c checker) encryption(was, is, next *argonv1.Server) error {
 	if key := is.GetEncryption().GetPublicKey(); key != was.GetEncryption().GetPublicKey() && key != "" {
 		if !validKey(key) {

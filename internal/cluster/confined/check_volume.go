@@ -58,9 +58,10 @@ func (c checker) machineUsing(v *argonv1.Volume) *argonv1.Machine {
 }
 
 // mayAttachWithoutMachine reports whether the caller may attach a volume other than as a machine's
-// disk. It may if the volume holds the saved memory of one of its machines. It also may in order to
-// resync, snapshot or scrub the volume, if no machine on another server uses the volume and the
-// caller is its primary or has an in-sync replica.
+// disk. That is allowed in two cases. In the first, the volume holds the saved memory of one of the
+// caller's machines. In the second, the attachment is for a resync, snapshot or scrub: no machine
+// on another server may be using the volume, and the caller must be its primary or have an in-sync
+// replica.
 func (c checker) mayAttachWithoutMachine(v *argonv1.Volume) bool {
 	if cp := c.st.Checkpoints.Get(v.GetCheckpointId()); cp != nil && c.st.UsesCheckpoint(c.caller, cp) {
 		return true
@@ -96,7 +97,8 @@ func (c checker) attach(was, is, next *argonv1.Volume) error {
 	return nil
 }
 
-// primary allows the changes that a volume's primary records (see mirror.Apply).
+// primary allows the changes that a volume's primary makes to the volume's record (see
+// mirror.Apply).
 func primary(was, is, next *argonv1.Volume) {
 	if is.GetAttachment() == nil {
 		next.Attachment, next.Clean = nil, is.GetClean()
@@ -151,9 +153,9 @@ func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
 	}
 }
 
-// ownReplicas lets a server create, mark out of sync and delete the replicas that the controller
-// has placed on it. Once a volume has been attached, only its primary adds a replica to the in-sync
-// set.
+// ownReplicas lets a server update the replicas that the controller has placed on it: it may create
+// them, mark them out of sync and delete them. Once a volume has been attached, only its primary
+// may add a replica to the in-sync set.
 func (c checker) ownReplicas(was, is, next *argonv1.Volume) {
 	next.Replicas = slices.DeleteFunc(next.Replicas, func(r *argonv1.Replica) bool {
 		return r.GetServerId() == c.caller && record.BeingRemoved(r) && replica(is, r.GetId()) == nil

@@ -26,8 +26,8 @@ const (
 	minWrite   = 1 << 10
 )
 
-// maxViewLag is how long a view may go without contact with etcd. After that, it is synchronised
-// before a request is checked against it.
+// maxViewLag is how long a voter's cached view of the catalog may go without contact with etcd. An
+// older view is synchronised before it is used to validate a request.
 const maxViewLag = 2 * time.Second
 
 // Backend is one voter's access to the catalog.
@@ -58,10 +58,11 @@ type Gateway struct {
 // allowance holds the rate and concurrency limits of one confined server at this voter.
 type allowance struct {
 	budget *rate.Limiter
-	// scanning holds a token while the event log is scanned for the server.
+	// scanning is a semaphore that allows one scan of the event log at a time for this confined
+	// server.
 	scanning chan struct{}
 	grants   *rate.Limiter
-	// renewals holds a token for each open renewal stream.
+	// renewals is a semaphore that limits the server's open lease renewal streams.
 	renewals chan struct{}
 }
 
@@ -183,8 +184,9 @@ func (c call) state(ctx context.Context, fresh bool) (*catalog.State, error) {
 	return st, nil
 }
 
-// decide runs check on the voter's view. The view may lag behind the caller's, so a request is
-// only refused after check has failed on the newest records too.
+// decide runs the check function on the voter's cached view of the catalog. That view may be older
+// than the caller's, so decide refuses a request only if the check also fails on the newest
+// records.
 func (c call) decide(ctx context.Context, check func(*catalog.State) error) error {
 	st, err := c.state(ctx, false)
 	if err != nil || check(st) == nil {

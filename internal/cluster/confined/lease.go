@@ -18,9 +18,10 @@ import (
 // maxLeaseTTL is the longest lease that a cluster can be configured with.
 const maxLeaseTTL = time.Minute
 
-// These limits bound the live leases of one server at one voter: a lease ends within maxLeaseTTL
-// unless a stream renews it. A server normally has one lease and one stream. The limits allow
-// for its retries, and for streams on connections that the voter does not know to be dead yet.
+// These constants limit the live leases of one server at one voter. Limiting grants and renewal
+// streams is enough, because a lease expires within maxLeaseTTL unless a stream renews it. A server
+// normally has one lease and one stream. The limits leave room for its retries, and for streams on
+// dead connections that the voter has not detected yet.
 const (
 	grantRate         = 2 // per second
 	grantBurst        = 64
@@ -95,8 +96,9 @@ func (r *renewalServer) Send(res *etcdserverpb.LeaseKeepAliveResponse) error {
 	return r.SendMsg(&confinedv1.RenewLeaseResponse{TtlSeconds: res.GetTTL()})
 }
 
-// checkOwner returns an error unless the caller's lease record is attached to the lease. It reads
-// the local member first, which needs no quorum but may not have a lease that was just granted.
+// checkOwner returns an error unless the caller's lease record is attached to the lease. It first
+// reads from the local etcd member. That read needs no quorum, but it can miss a lease that was
+// just granted.
 func (r *renewalServer) checkOwner(id clientv3.LeaseID) error {
 	c, err := r.gateway.begin(r.Context())
 	if err != nil {

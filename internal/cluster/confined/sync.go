@@ -18,10 +18,11 @@ type syncRound struct {
 	succeeded bool
 }
 
-// do returns nil once a call of sync that started after this call has succeeded. It runs sync
-// itself unless another caller does.
+// do runs the sync function, or waits for a concurrent caller's run of it. It returns nil once a
+// run has succeeded that started after do was called.
 func (s *sharedSync) do(ctx context.Context, sync func(context.Context) error) error {
-	// A round that has already started may miss a write that this caller has seen.
+	// Do not rely on a synchronisation that has already started, because it may miss a write that
+	// this caller has seen.
 	tooEarly := s.latest.Load()
 	for round := tooEarly; ; round = s.latest.Load() {
 		if round != nil {

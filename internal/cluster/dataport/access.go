@@ -58,8 +58,8 @@ func Limited(st *catalog.State, serverID string) bool {
 	return st == nil || !st.Servers.Has(serverID) || record.Confined(st.Servers.Get(serverID))
 }
 
-// withinLimit runs serve and reports whether it did. It does not if the server is subject to
-// maxDataConnections and has reached that limit.
+// withinLimit calls serve and returns true. If maxDataConnections applies to the server and the
+// server has reached that limit, it returns false without calling serve.
 func (d *Port) withinLimit(serverID string, serve func()) bool {
 	if d.limited(serverID) {
 		if !d.connections.Acquire(serverID, 1, maxDataConnections) {

@@ -27,8 +27,8 @@ type hostAddress struct {
 }
 
 // FindAddress guesses the address at which other servers reach this one, using the source address
-// of the route to them. towards is the API address of one of them, as "host" or "host:port", or
-// empty if none is known yet. The result is never a loopback address.
+// of the route to them. The towards argument is another server's API address, as "host" or
+// "host:port", or empty if none is known yet. The result is never a loopback address.
 func FindAddress(ctx context.Context, towards string) (string, error) {
 	all, err := hostAddresses()
 	if err != nil {

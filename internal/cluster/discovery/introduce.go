@@ -31,7 +31,8 @@ type Introducer struct {
 	Identity func() identity.Server
 	// ClientTLS returns the configuration for a connection to the given server.
 	ClientTLS func(serverID string, protocols ...string) *tls.Config
-	// RecordedAsConfined reports whether a server's last known record confines it.
+	// RecordedAsConfined reports whether a server was confined according to its last known catalog
+	// record.
 	RecordedAsConfined func(serverID string) bool
 	// Learn stores an address at which a server has authenticated itself. byOperator is set if an
 	// operator supplied the address.
@@ -60,8 +61,8 @@ const (
 	maxIntroduction = 1 << 20
 )
 
-// Introduce records the caller's address, and returns the addresses that this server knows. who is
-// the identity in the connection's certificate.
+// Introduce records the caller's address, and returns the addresses that this server knows. The who
+// argument is the identity in the caller's certificate.
 func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	id := i.Identity()
 	if id.ServerID == "" {
@@ -71,8 +72,9 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 	if who.Kind != pki.KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
 		return nil, fmt.Errorf("invalid address announcement for server %q at %q: a server may announce only its own valid address", caller.ServerID, caller.Address)
 	}
-	// Do not save the address of a confined server. It is not a catalog endpoint, and it could
-	// otherwise force repeated disk writes, during which the member's lock is held.
+	// Do not save the address of a confined server. The catalog cannot be reached through such a
+	// server, and saving its address would let it force repeated disk writes, each of which holds
+	// the cluster.Member's lock.
 	if !who.Confined && !i.RecordedAsConfined(who.ID) {
 		if err := i.Learn(caller, false); err != nil {
 			return nil, err

@@ -53,9 +53,9 @@ func configure[R any](ctx context.Context, e *Enrollment, requested, peerAddress
 	}
 }
 
-// applyMembership calls do, which performs the Init or Join on behalf of configure. It first opens
-// the ports, so that they are listening before the server's address is announced to other servers.
-// The caller must hold e.configuring.
+// applyMembership opens the server's ports and then calls the do function, which performs the Init
+// or Join. The ports are opened first so that they are listening before the server's address is
+// announced to other servers. The caller must hold e.configuring.
 func applyMembership[R any](ctx context.Context, e *Enrollment, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
 	if chans.IsClosed(e.listening) {
 		res, err := do(requested)
@@ -83,8 +83,9 @@ func applyMembership[R any](ctx context.Context, e *Enrollment, requested, peerA
 	return res, err
 }
 
-// markConfigured lets the member components start if the server has been admitted. A join can fail
-// after admission; the server is then a member and keeps retrying its startup.
+// markConfigured signals that the components that need cluster membership may start, if the server
+// has been admitted to the cluster. A join can fail after admission; the server is then a member
+// and keeps retrying its startup.
 func (e *Enrollment) markConfigured() {
 	if e.opts.Member.Configured() && !chans.IsClosed(e.configured) {
 		close(e.configured)

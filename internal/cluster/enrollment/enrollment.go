@@ -1,8 +1,9 @@
-// Package enrollment applies the requests that give a running server its cluster and its addresses:
-// Init, Join, Readdress and SetDataAddress. It chooses the address, opens the ports before the address
-// is announced, and signals when the server's components may start or must restart.
+// Package enrollment handles the requests that set a running server's cluster and addresses: Init,
+// Join, Readdress and SetDataAddress. It chooses the address, opens the ports before the address is
+// announced, and signals when the server's components may start or must restart.
 //
-// Package cluster creates and joins clusters. Package daemon serves the ports and runs the components.
+// Package cluster creates and joins clusters. Package daemon serves the ports and runs the
+// components.
 package enrollment
 
 import (
@@ -24,8 +25,8 @@ type Options struct {
 	ExplicitAddress string
 	// Listen opens the server's ports at an address.
 	Listen func(ctx context.Context, address string) (*Listeners, error)
-	// Ready is closed once the member components are available, and Stopped once they have stopped
-	// or failed to start.
+	// Ready is closed once the components that need cluster membership are available. Stopped is
+	// closed once they have stopped or failed to start.
 	Ready, Stopped <-chan struct{}
 	// Restart stops this daemon so that the supervisor starts a new one.
 	Restart func()
@@ -45,8 +46,8 @@ func (l *Listeners) Close() {
 // cluster. Open must return before the server accepts requests.
 type Enrollment struct {
 	opts Options
-	// listening is closed once the ports are open, and configured once the server belongs to a
-	// cluster.
+	// listening is closed once the ports are open. configured is closed once the server belongs to
+	// a cluster.
 	listening, configured chan struct{}
 	// address and listeners do not change once listening is closed.
 	address   string

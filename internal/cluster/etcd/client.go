@@ -18,7 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// refusalObserver records in the credentials that a voter has refused this server as removed or confined.
+// refusalObserver detects that a voter has rejected a request because this server was removed or is
+// confined, and records that fact in the credentials.
 type refusalObserver struct{ creds *pki.Credentials }
 
 // A server without the vote role is confined (docs/decisions/0053 and 0066). No voter's etcd
@@ -57,8 +58,8 @@ const keepAliveTime = 10 * time.Second
 
 const pingTimeout = 3 * time.Second
 
-// NewClient creates an etcd client that fails over between servers. servers holds the number of
-// servers in the cluster, and may be nil.
+// NewClient creates an etcd client that fails over between the endpoints. The servers argument
+// holds the number of servers in the cluster, and may be nil.
 func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
 	config := creds.UnconfinedClientTLS() // A confined server must not pose as etcd.
 	silence := &silenceWatch{config: config, servers: servers, delay: probeDelay, timeout: probeTimeout}
@@ -84,8 +85,8 @@ func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64
 	if err != nil {
 		return nil, fmt.Errorf("create etcd client: %w", err)
 	}
-	// In etcd 3.7, the request that takes a client out of the idle state reads the endpoints
-	// without a lock, and may undo a SetEndpoints. The client is therefore never left idle.
+	// Connect now so that the client is never idle. In etcd 3.7, the first request on an idle
+	// client reads the endpoints without a lock, and can undo a concurrent SetEndpoints call.
 	cli.ActiveConnection().Connect()
 	return cli, nil
 }

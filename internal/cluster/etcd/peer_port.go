@@ -18,14 +18,15 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
-// These timeouts are the ones that package embed uses for the peer port.
+// These timeouts are the ones that etcd's embed package uses for the peer port.
 const (
 	peerRequestTimeout  = 5 * time.Minute
 	peerShutdownTimeout = time.Second
 )
 
-// startEmbedded is embed.StartEtcd, except that it serves the peer port itself: package embed has no
-// way to limit unauthenticated connections there. Call closePeers after etcd has been closed.
+// startEmbedded is like embed.StartEtcd, but serves the peer port itself, because etcd's embed
+// package cannot limit unauthenticated connections on that port. Call closePeers after etcd has
+// been closed.
 func startEmbedded(cfg *embed.Config, pending *peerlimit.Pending, log *slog.Logger) (e *embed.Etcd, closePeers func(), err error) {
 	tcp, err := transport.NewTimeoutListener(cfg.ListenPeerUrls[0].Host, "http", nil, rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout)
 	if err != nil {

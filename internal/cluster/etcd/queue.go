@@ -20,9 +20,10 @@ const (
 	maxSmallWriteOps    = 8
 )
 
-// queueWrites returns an interceptor that queues small writes in front of etcd, where waiting is
-// cheap. Thousands arrive at once after the loss of a rack. Leases, the election and the leader's
-// batches bypass the queue, because they must not wait behind those writes.
+// queueWrites returns an interceptor that queues small writes before they reach etcd, because
+// waiting in the queue is cheaper than waiting inside etcd. Thousands of such writes arrive at once
+// after the loss of a rack. Requests for leases, for the leader election and for the leader's
+// batched writes bypass the queue, because they must not be delayed.
 func queueWrites() grpc.UnaryServerInterceptor {
 	slots := make(chan struct{}, maxConcurrentWrites)
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {

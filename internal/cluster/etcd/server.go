@@ -32,7 +32,8 @@ import (
 
 const (
 	// maxTxnOps limits the size of a transaction. It allows 1,000 records, each with one comparison
-	// for the record and one for its name. An image may have that many clones.
+	// for the record and one for its name. That many are needed because an image can have 1,000
+	// clones.
 	maxTxnOps = 2048
 	// etcdHistory is how long old revisions are retained for lagging watches.
 	etcdHistory = "10m"
@@ -40,8 +41,8 @@ const (
 	etcdSnapshotEntries = 5000
 	CatchUpEntries      = 1000
 	// etcdWindow is gRPC's static flow control window in bytes. With a dynamic window, gRPC sends a
-	// ping after every message. The acknowledgement of such a ping is a write that gets no
-	// response, which would make silenceWatch probe the server.
+	// ping after every message. The client's acknowledgement of such a ping gets no response, so
+	// silenceWatch would suspect a hung server and probe it.
 	etcdWindow = 4 << 20
 )
 
@@ -80,7 +81,8 @@ type Server struct {
 	Embedded *embed.Etcd
 	// closePeers closes the peer port.
 	closePeers func()
-	// Local and Leases access this member in process. The gateway for confined servers uses them.
+	// Local and Leases are in-process clients of this etcd member. The gateway for confined servers
+	// uses them.
 	Local  *catalog.Store
 	Leases etcdserverpb.LeaseServer
 	// stopping cancels the clients' streams.
@@ -177,8 +179,8 @@ func (s *Server) close() {
 	select {
 	case <-s.Embedded.Server.ReadyNotify():
 	default:
-		// Close waits until etcd serves clients before it stops the server, and would block forever
-		// without quorum.
+		// Stop the server first. Close alone would wait until etcd is ready to serve clients, which
+		// never happens without quorum.
 		s.Embedded.Server.HardStop()
 	}
 	s.Embedded.Close()
@@ -186,8 +188,8 @@ func (s *Server) close() {
 	<-s.done
 }
 
-// endStreams returns an interceptor that cancels client streams when until is done. Otherwise open
-// watches delay etcd's shutdown by seconds.
+// endStreams returns an interceptor that cancels client streams when the given context is done.
+// Otherwise open watches delay etcd's shutdown by seconds.
 func endStreams(until context.Context) grpc.StreamServerInterceptor {
 	return func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		ctx, cancel := context.WithCancel(ss.Context())
@@ -239,8 +241,9 @@ func (c Config) embed(ctx context.Context, log *slog.Logger) (*embed.Config, err
 		ClientCertAuth: true,
 		// This rejects remote administrators, whose certificates come from the same CA.
 		AllowedHostnames: []string{pki.ServerHostname},
-		// A server whose address differs from the one in its certificate is still valid. Raft
-		// messages name the member that they are for.
+		// Verify the host name that all servers share, so that a peer is accepted even if its
+		// address differs from the one in its certificate. That is safe because each Raft message
+		// names its destination member.
 		ServerName: pki.ServerHostname,
 		// A server may connect from any of its addresses.
 		SkipClientSANVerify: true,

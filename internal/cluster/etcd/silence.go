@@ -14,8 +14,8 @@ import (
 const (
 	// probeDelay is how long a connection may be silent after a write before the server is probed.
 	probeDelay = time.Second
-	// probeTimeout is the timeout for a probe. It is shorter than a request may take on a slow
-	// disk, because a probe does not touch the disk.
+	// probeTimeout is the timeout for a probe. It can be shorter than the time that a request takes
+	// on a slow disk, because a probe does not touch the disk.
 	probeTimeout = 700 * time.Millisecond
 )
 

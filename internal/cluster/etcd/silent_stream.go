@@ -13,10 +13,11 @@ import (
 )
 
 // This file closes stalled Raft streams. Voters communicate over streams on which the dialing side
-// only receives. When a cut link recovers, TCP retransmits the lost data only after a backoff about
-// as long as the outage. Until then the voter does not hear from the leader, so the loss of one
-// more server costs quorum, and the next leader restarts every lease. etcd intends to close a
-// stream that is silent for 5 s, but it sets the timeout on a dialer that net/http ignores.
+// only receives. When a broken network link recovers, TCP retransmits the lost data only after a
+// backoff that is about as long as the outage. Until then, the voter does not hear from the leader.
+// If one more server fails in that time, the cluster loses quorum, and the next etcd leader resets
+// every lease to its full TTL. etcd is meant to close a stream that is silent for 5 s, but it sets
+// that timeout on a dialer that net/http ignores.
 
 const (
 	// streamSilence is how long a stream may receive nothing. It is well above etcd's link
@@ -46,7 +47,8 @@ func closeSilentStreams(members []*membership.Member) error {
 	return failed
 }
 
-// closeIfSilent duplicates the descriptor before it inspects the connection, because the number may
+// closeIfSilent closes the connection with descriptor fd if it is a stalled Raft stream. It
+// duplicates the descriptor before it inspects the connection, because the descriptor's number may
 // be reused at any moment.
 func closeIfSilent(fd int, ports map[int]bool) error {
 	held, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
@@ -67,9 +69,9 @@ func closeIfSilent(fd int, ports map[int]bool) error {
 	return nil
 }
 
-// silent reports whether the peer sent the last data and has since been silent for too long. This
-// excludes connections that are sending a snapshot or awaiting a response, on which the local side
-// sent last.
+// silent reports whether the most recent data on a connection came from the peer, and the peer has
+// since been silent for too long. Connections that are sending a snapshot or awaiting a response
+// never count as silent, because their most recent data came from the local side.
 func silent(info *unix.TCPInfo) bool {
 	heard := time.Duration(info.Last_data_recv) * time.Millisecond
 	return heard >= streamSilence && info.Last_data_sent >= info.Last_data_recv

@@ -13,26 +13,30 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file redirects the lease renewals of a large cluster to the etcd leader. A follower forwards
-// each renewal in a separate HTTP request, and opens a TLS connection for each concurrent request.
-// After an election it would open thousands.
+// This file redirects the lease renewals of a large cluster to the etcd leader. Without the
+// redirect, a follower forwards each renewal in a separate HTTP request, and opens a TLS connection
+// for each concurrent request. After an election, it would open thousands of connections.
 
 const (
 	// RenewalKey is the gRPC metadata key that marks a lease renewal stream, and the other
-	// constants are its values. A RenewalNormal stream may be redirected to the leader, and a
-	// RenewalUrgent stream is served by a follower at first. RenewalGranted is like RenewalNormal
-	// for a lease that was just granted, so a leader is known to exist.
+	// constants are its values. A follower may redirect a RenewalNormal stream to the etcd leader.
+	// It serves the first renewals of a RenewalUrgent stream without redirecting. RenewalGranted is
+	// like RenewalNormal, but the follower does not wait for a leader before it redirects: the
+	// lease was just granted, so a leader is known to exist.
 	RenewalKey                                   = "argon-renewal"
 	RenewalNormal, RenewalGranted, RenewalUrgent = "unhurried", "granted", "in-a-hurry"
-	// maxForwarded is the number of servers for which a follower forwards renewals without
-	// redirecting any. It also limits the forwarded renewals in flight.
+	// maxForwarded is the number of lease renewal streams up to which an etcd follower forwards
+	// renewals to the leader. With more streams, it redirects the clients instead. maxForwarded
+	// also limits the forwarded renewals in flight.
 	maxForwarded = 32
-	// urgentRenewals is the number of renewals that a follower always forwards on an urgent stream,
-	// because that server's link to the leader may be cut.
+	// urgentRenewals is the number of lease renewals on a RenewalUrgent stream that a follower
+	// forwards to the etcd leader before it considers a redirect. A redirect might not help,
+	// because the renewing server might be unable to reach the leader directly.
 	urgentRenewals = 10
 )
 
-// steering holds one voter's renewal steering state. It is safe for concurrent use.
+// steering decides whether a voter forwards lease renewals to the etcd leader or redirects their
+// senders to another voter. It is safe for concurrent use.
 type steering struct {
 	isLeader func() bool
 	// awaitLeader returns nil once a leader has responded, or the reason why none did.
@@ -69,12 +73,13 @@ type steeredStream struct {
 	// unconditional is the number of further renewals that are forwarded without considering a
 	// redirect.
 	unconditional int
-	// stopRelease cancels the automatic release of the stream's slot when the stream ends. It is
-	// nil if the stream holds no slot.
+	// stopRelease cancels the callback that would release the stream's slot in the semaphore of
+	// forwarded renewals when the stream ends. It is nil if the stream holds no slot.
 	stopRelease func() bool
 }
 
-// RecvMsg implements grpc.ServerStream. If it ends the stream, the server tries the next voter.
+// RecvMsg implements grpc.ServerStream. It may end the stream, which makes the server that is
+// renewing its lease try the next voter.
 func (r *steeredStream) RecvMsg(m any) error {
 	if r.stopRelease != nil && r.stopRelease() {
 		<-r.slots
@@ -96,8 +101,9 @@ func (r *steeredStream) RecvMsg(m any) error {
 	}
 }
 
-// redirect ends the stream once a leader exists, unless this voter has become the leader. During an
-// election, servers wait here at no cost. Polling the voters would take CPU time from the election.
+// redirect waits until etcd has a leader, and then ends the stream so that the client tries another
+// voter. It keeps the stream open if this voter has become the leader. Waiting here is free,
+// whereas clients that polled the voters would take CPU time from the election.
 func (r *steeredStream) redirect() error {
 	if r.granted { // Do not wait for a leader: much of the lease's TTL may have elapsed during the grant.
 		return io.EOF

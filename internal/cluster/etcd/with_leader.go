@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	// maxLeaderAttempts limits the attempts at a call that reaches members without a leader. It is
-	// high enough to reach each of five members, even if they are not picked in strict rotation.
+	// maxLeaderAttempts limits how often a call is tried when the etcd members that receive it have
+	// no leader. It is high enough to reach each of five members, even if they are not picked in
+	// strict rotation.
 	maxLeaderAttempts = 10
 	// leaderRetryInterval is the delay between rounds of attempts, to allow an election to finish.
 	leaderRetryInterval = 50 * time.Millisecond

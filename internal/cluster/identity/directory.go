@@ -261,8 +261,8 @@ func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
 	return d.Write(successionFile, []byte(strings.Join(c.GetSuccessionCertificatesPem(), "")), 0o644)
 }
 
-// SupersededFile returns the path of the marker that is written when the cluster was recovered
-// without this server.
+// SupersededFile returns the path of a marker file. The file records that the cluster was rebuilt
+// by a disaster recovery that did not include this server.
 func (d Dir) SupersededFile() string { return d.Path("superseded") }
 
 // CheckSuperseded returns pki.ErrSuperseded if the directory has the superseded marker.
@@ -273,7 +273,8 @@ func (d Dir) CheckSuperseded(id *Server) error {
 	return fmt.Errorf("%w: server %s of cluster %s: add it again with `argon cluster rejoin`", pki.ErrSuperseded, id.ServerName, id.ClusterName)
 }
 
-// AddSuccessions adds the saved succession certificates to the chain that the credentials present.
+// AddSuccessions adds the saved succession certificates, which prove that the cluster's CA has
+// replaced earlier CAs, to the certificate chain that the credentials present.
 func (d Dir) AddSuccessions(c *pki.Credentials) error {
 	rest, err := os.ReadFile(d.Path(successionFile))
 	if errors.Is(err, fs.ErrNotExist) {

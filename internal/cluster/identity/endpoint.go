@@ -56,9 +56,10 @@ func EndpointOf(s *argonv1.Server) Endpoint {
 	}
 }
 
-// EtcdURLs returns the URLs at which to look for etcd. It excludes confined servers. A voter uses
-// the same certificate on all its ports, so a confined server could announce, or relay connections
-// to, another port of a voter, such as that of the app etcd.
+// EtcdURLs returns the URLs at which to look for etcd. It excludes confined servers, because they
+// could misdirect catalog requests to another port of a voter, such as that of the app etcd, by
+// announcing that port or by relaying connections to it. TLS would not detect this, because a voter
+// uses the same certificate on all its ports.
 func EtcdURLs(servers []Endpoint) []string {
 	var urls []string
 	for _, s := range servers {

@@ -29,7 +29,8 @@ func TestResumeStaged(t *testing.T) {
 		}
 		return d
 	}
-	// A crash leaves some old files moved, or all of them moved and some new ones in place.
+	// The steps simulate the states that a crash can leave: either some old files have been moved
+	// away, or all of them have and some new files are in place.
 	steps := []func(Dir){
 		func(Dir) {},
 		func(d Dir) { d.move(t, "etcd", "before/etcd") },

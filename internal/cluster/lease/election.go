@@ -62,8 +62,8 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 	}
 	errLog := loop.ErrorLog{Log: e.Log, Message: "leader election failed; retrying"}
 	// claimed is the etcd term in which this server last became the leader. This server preempts
-	// another leader only once per term, so that if it steps down after a failure, its successor
-	// can stay the leader.
+	// another leader at most once per term. Otherwise, after stepping down because of a failure, it
+	// would take the leadership back from its successor.
 	var claimed uint64
 	for ctx.Err() == nil {
 		pause := electionRetryInterval
@@ -114,14 +114,14 @@ func (h *Holder) waitForLease(ctx context.Context) (clientv3.LeaseID, error) {
 
 // leaderRecord is the state of the leader key as of an etcd revision.
 type leaderRecord struct {
-	// serverID is empty if there is no leader. since is the revision at which the server became the
-	// leader.
+	// serverID is the leader's server ID, or empty if there is no leader. The since field is the
+	// etcd revision at which that server became the leader.
 	serverID    string
 	since, asOf int64
 }
 
-// readLeader reads the leader key with a quorum read. A serializable read would be cheaper, but it
-// makes an etcd that has just stopped panic.
+// readLeader reads the leader key with a quorum read. A serializable read would be cheaper, but
+// etcd panics if it receives one just after it has stopped.
 func readLeader(ctx context.Context, p *etcd.Session) (leaderRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
 	defer cancel()

@@ -17,7 +17,8 @@ type Gate struct {
 
 	mu    sync.Mutex
 	until time.Duration // until is the lease's deadline.
-	// from is the first revision read under the current lease, or 0 if there is none yet.
+	// from is the first catalog revision that was read while the current lease was held, or 0 if
+	// none has been read yet.
 	from  int64
 	lease uint64 // lease is incremented for each new lease.
 	began chan struct{}
@@ -29,9 +30,9 @@ func NewGate(now func() time.Duration) *Gate {
 	return &Gate{now: now, began: make(chan struct{}, 1)}
 }
 
-// Renewed records a lease renewal with the given deadline. It never blocks. left is the time that
-// remained of the lease, and is negative if the lease had expired. held reports whether there was a
-// previous lease.
+// Renewed records a lease renewal with the given deadline. It never blocks. The result left is the
+// time that remained until the previous deadline, and is negative if the lease had expired. The
+// result held is true if there was a previous lease.
 func (g *Gate) Renewed(until time.Duration) (left time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -56,7 +57,7 @@ func (g *Gate) Allowed(revision int64) bool {
 	return g.now() < g.until && g.from > 0 && revision >= g.from
 }
 
-// markSynced records that the revision was read under the given lease.
+// markSynced records that the given catalog revision was read while the given lease was held.
 func (g *Gate) markSynced(lease uint64, revision int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -72,7 +72,8 @@ func (l *leaseState) set(id clientv3.LeaseID, until time.Duration) {
 	}
 }
 
-// recordTTL records the TTL of a lease that this server requests, and returns the longest so far.
+// recordTTL records the TTL of a lease that this server is requesting, and returns the longest TTL
+// recorded so far.
 func (l *leaseState) recordTTL(ttl time.Duration) (longest time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -88,8 +89,8 @@ type leaseTimes struct {
 	ttl      time.Duration
 	interval time.Duration // interval is the time between renewals.
 	attempt  time.Duration // attempt is the delay before a renewal is also sent to another voter.
-	// margin is how much earlier this server's deadline is than the earliest expiry that other
-	// servers may observe. It allows for clock drift and for the time to stop guests.
+	// margin is how long before the earliest possible expiry of its lease this server stops
+	// treating the lease as held. It allows for clock drift and for the time to stop guests.
 	margin time.Duration
 }
 
@@ -110,8 +111,8 @@ const (
 const manyServers = 1000
 
 // renewInterval returns the time between renewals in a cluster of the given size. Large clusters
-// renew half as often, provided that this leaves as much time for a retry as the default lease
-// does.
+// renew half as often, but only if their TTL is longer than the default, so that a failed renewal
+// has no less time to be retried.
 func (t leaseTimes) renewInterval(servers int) time.Duration {
 	if servers > manyServers && t.ttl > record.DefaultLease {
 		return 2 * t.interval
@@ -125,9 +126,9 @@ func (t leaseTimes) retry(servers int) time.Duration {
 	return max(leaseRetry, t.interval/10) + rand.N(1+min(t.interval, time.Duration(servers)*retrySpread))
 }
 
-// jitter returns a random extra delay that grows with the cluster size and the number of failed
-// attempts. A new attempt costs the voters ten times as much as a renewal, so thousands of servers
-// that retried continuously would starve each other.
+// jitter returns a random extra retry delay that grows with the cluster size and the number of
+// failed attempts. A retry costs the voters ten times as much as a normal renewal, so without the
+// delay, thousands of retrying servers would starve each other.
 func jitter(servers, tries int) time.Duration {
 	return rand.N(1 + time.Duration(servers)*retrySpread*(1<<min(tries, 5)-1))
 }
@@ -139,9 +140,10 @@ func jitter(servers, tries int) time.Duration {
 // with a new one. When ctx is done, the lease is left to expire, because guests may outlive the
 // daemon.
 //
-// A new lease may replace a longer one, after Hold or when view reports a new TTL. Before the
-// replacement, Keep calls limit, if it is not nil, with the new deadline for guests. If limit
-// fails, the previous lease stays in place.
+// A new lease can be shorter than the one that it replaces, either after a call to Hold or when the
+// TTL setting in the view changes. Before such a replacement, Keep calls the limit function, if it
+// is not nil, with the new deadline for guests. If that call fails, the previous lease stays in
+// place.
 func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until time.Duration) error, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
 	if err != nil {
@@ -160,7 +162,7 @@ func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until 
 	return nil
 }
 
-// Tenant describes a server whose lease KeepFor holds.
+// Tenant describes the server on whose behalf the KeepFor function acquires and renews a lease.
 type Tenant struct {
 	ServerID string
 	// Client and Store access the cluster's catalog.
@@ -189,18 +191,18 @@ func KeepFor(ctx context.Context, t Tenant, onRenewed func(until time.Duration))
 	k.run(ctx)
 }
 
-// Hold extends this server's lease to last at least d from now without renewals, to cover a daemon
-// restart. If no daemon starts, other servers wait that much longer before they take over. Call it
-// when Holder.Keep is ending. It calls onRenewed as Keep does.
+// Hold extends this server's lease so that it lasts for at least d without renewals, to cover a
+// daemon restart. If the daemon does not come back, failover is delayed by the same time. Call Hold
+// when Holder.Keep is about to return. It calls onRenewed as Keep does.
 func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
 	if err != nil {
 		return err
 	}
 	times := timesOf(p.Cluster.GetSettings())
-	// Keep the normal lease's margin, because the time needed to stop guests does not depend on the
-	// TTL. The TTL must not be shorter than any earlier one, or the lease could expire before the
-	// guests are stopped.
+	// Change only the TTL and not the safety margin, because the time needed to stop guests does
+	// not depend on the TTL. The TTL must not be shorter than any earlier one, or the lease could
+	// expire before the guests are stopped.
 	times.ttl = h.lease.recordTTL(max(times.ttl, d.Round(time.Second)))
 	k := h.newRenewer(p, times, onRenewed)
 	ctx, cancel := context.WithTimeout(ctx, holdTimeout)

@@ -26,8 +26,8 @@ import (
 type renewalStream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
-	// tries carries attempts to one goroutine that lives as long as the stream. done waits for that
-	// goroutine.
+	// tries passes renewal attempts to a single goroutine that lives as long as the stream. The
+	// done field is used to wait for that goroutine to exit.
 	tries chan func()
 	done  sync.WaitGroup
 	// stream is nil before the first renewal.
@@ -44,9 +44,9 @@ type renewalResult struct {
 // renew retries until the lease is renewed or ctx is done. It returns errLeaseLost if the lease no
 // longer exists.
 //
-// A slow attempt is hedged with another one, and the first response wins. Canceling the slow
-// attempt would be right if its voter had failed. But if the voters are merely slow, no attempt
-// would ever complete, and all servers would stop their guests.
+// If an attempt is slow, renew starts another one in parallel and uses the first response. It does
+// not cancel the slow attempt, because if all voters were merely slow, no attempt would ever
+// complete and all servers would stop their guests.
 func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 	answers, over, open := make(chan renewalResult), make(chan struct{}), map[*renewalStream]bool{}
 	defer func() {
@@ -101,9 +101,9 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 	}
 }
 
-// A server follows at most maxRedirects redirects (see etcd/steer.go) for one renewal, or
-// maxLateRedirects once half of its TTL has elapsed. Beyond that, its link to the leader is most
-// likely cut.
+// A server follows at most maxRedirects redirects between voters (see etcd/steer.go) for one lease
+// renewal, or maxLateRedirects once half of the lease's TTL has elapsed. More redirects most likely
+// mean that the server cannot reach the etcd leader directly.
 const maxRedirects, maxLateRedirects = 8, 3
 
 // takeStream takes the stream of the last successful renewal if it is available. Otherwise it

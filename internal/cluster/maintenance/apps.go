@@ -21,7 +21,7 @@ import (
 // recountInterval is how often the apps' usage is recounted from scratch.
 const recountInterval = time.Hour
 
-// appEtcdTarget returns the maintenance target for the app etcd.
+// appEtcdTarget describes the app etcd to the loop that compacts and defragments it.
 func (r *Runner) appEtcdTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 	return etcdTarget{
 		name: "the app etcd", view: view, quota: etcd.AppQuota,

@@ -12,8 +12,9 @@ import (
 
 const (
 	// defragLimit is the maximum catalog size in bytes at which a voter defragments online. The
-	// voter serves no requests in the meantime, for about one second per 16 MiB on a slow disk, and
-	// the leases of all servers may depend on it.
+	// limit is low because the voter serves no requests while it defragments, which takes about one
+	// second per 16 MiB on a slow disk, and all servers might be renewing their leases through that
+	// voter.
 	defragLimit = 8 << 20
 )
 
@@ -30,10 +31,11 @@ type load struct {
 	// history is set if there are revisions to compact. cooledDown is set if enough time has passed
 	// since the last compaction.
 	history, cooledDown bool
-	// counted is set if there was a write since the last compaction. Until such a write, etcd
-	// reports the freed pages as used.
+	// counted is set if etcd's usage figure is up to date, which requires a write after the last
+	// compaction. Until such a write, etcd reports the freed pages as used.
 	counted bool
-	// recounts is the number of recount steps since the last compaction.
+	// recounts is the number of writes that have been forced since the last compaction to make etcd
+	// update its usage figure.
 	recounts int
 	// members lists the members that were examined. complete is set if that includes all of them.
 	members  []memberLoad
@@ -72,7 +74,8 @@ func (s maintenanceStep) String() string {
 	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind], s.reason)
 }
 
-// planMaintenance returns the next maintenance step.
+// planMaintenance returns the next step that keeps etcd within its quota, such as a compaction or a
+// defragmentation.
 //
 // Old revisions are retained for lagging watches while there is space (see etcdHistory), and are
 // compacted when half of the quota is used. If that does not free enough, the catalog rejects new
@@ -102,7 +105,7 @@ func (l load) compaction() maintenanceStep {
 	switch {
 	case !l.history:
 	case (l.full || l.alarm) && l.cooledDown:
-		// Deleted records still occupy space as history.
+		// Compact, because deleted records occupy space until their old revisions are discarded.
 		return maintenanceStep{kind: compact, reason: "database is full"}
 	case used >= l.quota/2 && used-l.floor >= l.quota/16:
 		return maintenanceStep{kind: compact, reason: "more than half of the quota is used"}
@@ -124,11 +127,11 @@ func (l load) marking() maintenanceStep {
 	return maintenanceStep{}
 }
 
-// defragmentation returns the step that shrinks a database file that is mostly free or whose size
-// blocks etcd's writes. It handles one member at a time, and only when all members respond. The
-// leader goes last, after it has transferred leadership. A defragmentation that would take long is
-// left to the voter's next start (see bootstrapDefragThreshold), because free pages are harmless
-// and are reused.
+// defragmentation returns the step that shrinks a database file, if the file is mostly free space
+// or is so large that etcd rejects writes. It handles one member at a time, and only when all
+// members respond. The leader goes last, after it has transferred leadership. A defragmentation
+// that would take long is postponed until the voter's next start (see bootstrapDefragThreshold),
+// because free pages are harmless and are reused.
 func (l load) defragmentation() maintenanceStep {
 	if !l.complete {
 		return maintenanceStep{}
@@ -181,13 +184,13 @@ func (l load) disarming() maintenanceStep {
 	return maintenanceStep{}
 }
 
-// maxRecounts limits the recount steps after a compaction. Two writes are enough unless there are
-// concurrent reads.
+// maxRecounts limits the writes that are forced after a compaction to make etcd update its usage
+// figure. Two writes are enough unless there are concurrent reads.
 const maxRecounts = 10
 
-// recounting returns the step that forces a write, so that etcd updates its usage. Pages freed by a
-// compaction count as used until later database transactions have committed, and an idle cluster
-// with a full catalog commits none.
+// recounting returns the step that forces a write, so that etcd updates its usage figure. etcd
+// counts the pages freed by a compaction as used until later database transactions have committed.
+// Without a forced write, an idle cluster with a full catalog would never commit one.
 func (l load) recounting() maintenanceStep {
 	if l.full && !l.alarm && !l.diskFull && !l.history && l.recounts < maxRecounts {
 		return maintenanceStep{kind: recount, reason: "freed pages may still count as used"}

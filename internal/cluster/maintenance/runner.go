@@ -39,8 +39,8 @@ const (
 	// in every fullCheckEvery also queries the other members.
 	Interval       = 500 * time.Millisecond
 	fullCheckEvery = 120
-	// minCompactInterval is the minimum time between compactions that are triggered by a full
-	// catalog and not by the write volume.
+	// minCompactInterval is the minimum time between compactions while the catalog is full. It does
+	// not apply to compactions that are triggered by the amount of data written.
 	minCompactInterval = 2 * time.Second
 	// sweepInterval is how often unreferenced content is deleted.
 	sweepInterval = time.Hour
@@ -49,8 +49,8 @@ const (
 )
 
 // Run keeps the catalog and the app etcd within their quotas until ctx is done. Every server calls
-// Run, but only the server whose member is the etcd leader does the work. The work is not tied to
-// the cluster leader, because none can be elected while etcd rejects writes, whereas an etcd leader
+// Run, but only the server whose member is the etcd leader does the work. The cluster leader is not
+// used, because no cluster leader can be elected while etcd rejects writes, whereas an etcd leader
 // exists whenever there is quorum.
 func (r *Runner) Run(ctx context.Context, view *catalog.View) error {
 	p, err := r.Session()
@@ -104,7 +104,7 @@ func (r *Runner) maintain(ctx context.Context, s *etcd.Member, of etcdTarget) {
 	}
 }
 
-// catalogTarget returns the maintenance target for the catalog etcd.
+// catalogTarget describes the catalog etcd to the loop that compacts and defragments it.
 func (r *Runner) catalogTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 	return etcdTarget{
 		name: "the catalog", view: view, quota: r.CatalogQuota, client: func() *clientv3.Client { return p.Client },
@@ -125,8 +125,9 @@ func (r *Runner) catalogTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 	}
 }
 
-// FullCatalogPass returns a function that takes one maintenance step for the catalog after examining
-// every member, which Run does only once a minute. e must be the etcd leader. Tests use it.
+// FullCatalogPass returns a function that queries the database size of every catalog etcd member
+// and then takes one step, such as a compaction or a defragmentation. Run queries every member only
+// once a minute. e must be the etcd leader. FullCatalogPass is for tests.
 func (r *Runner) FullCatalogPass(p *etcd.Session, view *catalog.View, e *etcd.Server) func(context.Context) error {
 	u := &maintainer{etcdTarget: r.catalogTarget(p, view), runner: r, etcd: e}
 	return func(ctx context.Context) error {
@@ -142,28 +143,32 @@ func appendQuotaEvent(ctx context.Context, p *etcd.Session, severity argonv1.Sev
 	})
 }
 
-// maintainer holds a server's maintenance state while its etcd member is the leader.
+// maintainer holds the state that a server needs to compact and defragment an etcd while the
+// server's member is that etcd's leader.
 type maintainer struct {
 	etcdTarget
 	runner *Runner
 	etcd   *etcd.Server
 
 	checks int
-	// before and now are etcd's revisions at the previous and the current check. Revisions up to
-	// the one in before may be compacted, because only lagging clients still need them.
+	// The before field is etcd's revision at the previous size check, and the now field is its
+	// revision at the current one. Revisions up to the previous check may be compacted, because
+	// only lagging clients still need them.
 	before, now int64
 	// compacted is the revision of the last compaction, and compactedAt is its time on the boottime
 	// clock. floor is the number of bytes in use after it.
 	compacted   int64
 	compactedAt time.Duration
 	floor       int64
-	// counted and recounts have the same meaning as in load.
+	// counted is set if there was a write since the last compaction, so that etcd's usage figure is
+	// up to date. recounts is the number of writes that were forced for that purpose.
 	counted  bool
 	recounts int
 	swept    time.Duration // swept is the time of the last sweep, or 0 if there was none.
 }
 
-// pass takes one maintenance step. again is set if another step may follow immediately.
+// pass takes one step to keep etcd within its quota, such as a compaction or a defragmentation. The
+// result again is true if another step may follow immediately.
 func (u *maintainer) pass(ctx context.Context) (again bool, err error) {
 	st := u.view.State()
 	if st == nil {
@@ -210,8 +215,8 @@ func (u *maintainer) measure(ctx context.Context, st *catalog.State) (load, erro
 	return l, nil
 }
 
-// hasSingleVoter reports whether there is only one voter. With more voters, the cluster continues
-// without the one whose disk is full.
+// hasSingleVoter reports whether there is only one voter. A full disk matters only in that case,
+// because a cluster with more voters continues without the affected one.
 func hasSingleVoter(st *catalog.State) bool { return len(st.Voters()) == 1 }
 
 // peerLoads queries the database sizes of the other etcd members.
@@ -274,7 +279,8 @@ func (u *maintainer) execute(ctx context.Context, step maintenanceStep) error {
 	return nil
 }
 
-// compact discards the revisions that are older than the previous check.
+// compact discards the etcd revisions that were already old at the previous check of the database
+// size.
 func (u *maintainer) compact(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, defragTimeout)
 	defer cancel()

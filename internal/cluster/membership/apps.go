@@ -21,8 +21,9 @@ import (
 )
 
 // This file manages the app etcd, a second etcd that stores app data so that no app can fill or
-// overload the catalog (docs/decisions/0044). It is bootstrapped on first use. Its membership
-// follows the catalog's voters by the same rules, and changes only while those are stable.
+// overload the catalog (docs/decisions/0044). It is bootstrapped on first use. Its members are
+// chosen from the catalog's voters, by the same rules that choose those voters. Its membership
+// changes only while the set of voters is stable.
 
 const (
 	// appEtcdPollInterval is the time between checks of whether the app etcd has started.
@@ -174,7 +175,7 @@ func (m *Manager) followAppEtcd(ctx context.Context, p *etcd.Session, st *catalo
 	return a.followRecord(ctx, p, st)
 }
 
-// startExistingAppEtcd starts the app etcd from this server's existing data. It does so when the
+// startExistingAppEtcd starts the app etcd from this server's existing data. It runs when the
 // daemon starts, and again if etcd has no leader and other servers' addresses have changed.
 func (m *Manager) startExistingAppEtcd(ctx context.Context, st *catalog.State, config etcd.Config) error {
 	running, _ := m.Apps.ID()

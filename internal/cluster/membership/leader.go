@@ -25,14 +25,14 @@ const (
 	voterTick = 5 * time.Second
 	// learnerTick is how often a learner is checked for having caught up.
 	learnerTick = 200 * time.Millisecond
-	// passDelayPerServer is the delay between passes for each server in the cluster, because a pass
-	// visits all servers.
+	// passDelayPerServer is multiplied by the number of servers to give the delay between
+	// reconciliation passes. The delay grows with the cluster because each pass visits all servers.
 	passDelayPerServer = 500 * time.Microsecond
 )
 
-// Lead reconciles the membership of both etcds one step at a time, until ctx is done. It runs on
-// the leader. It can be interrupted at any point, because etcd's member list is authoritative and
-// the records follow it.
+// Lead reconciles the membership of the catalog etcd and the app etcd one step at a time, until ctx
+// is done. It runs on the leader. It can be interrupted at any point, because etcd's member list is
+// authoritative and the catalog records are updated to match it.
 func (m *Manager) Lead(ctx context.Context, view *catalog.View) error {
 	p, err := m.Session()
 	if err != nil {
@@ -98,7 +98,8 @@ func (l *voterLeader) run(ctx context.Context) {
 	}
 }
 
-// pass takes one step. again is set if there is more work that no record change will trigger.
+// pass takes one step towards the desired etcd membership. The result again is true if the caller
+// must run another pass even if no catalog record changes.
 func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	st := l.view.State()
 	if st == nil {
@@ -146,11 +147,12 @@ func hasLearner(members []member) bool {
 }
 
 // membersOf maps etcd members to servers. A member that has started is identified by its name,
-// which is the server's ID. A member that has not is identified by the member ID in a server's
-// record, or by the peer URL that it was added with.
+// which is the server's ID. A member that has not started is identified by the member ID in a
+// server's record, or by the peer URL that it was added with.
 //
-// updatedURLs holds the peer URLs that have already been set for members whose address changed. The
-// list alone does not show that, because it reflects only what the member that served it knows.
+// updatedURLs holds the new peer URLs that have already been set for members whose address changed.
+// It is needed because the member list can be stale: it shows only what the responding member
+// knows.
 func (a *etcdCluster) membersOf(list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], updatedURLs map[uint64]string) []member {
 	byPeer, byMember := make(map[string]string, servers.Len()), make(map[uint64]string, servers.Len())
 	for id, s := range servers.All() {

@@ -49,7 +49,8 @@ type Manager struct {
 	Boottime func() time.Duration
 	Log      *slog.Logger
 
-	// appURLs are the peer URLs with which Apps was started. Only Run uses them.
+	// appURLs are the peer URLs with which this server's member of the app etcd was started. Only
+	// Run uses them.
 	appURLs map[string]string
 }
 
@@ -124,14 +125,15 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 // UpdateRecord writes this server's address, certificate expiry and trusted CAs to its record, if
 // they have changed. All other servers rely on the record.
 //
-// UpdateRecord compares with the stored record, not with a view. A stale view could show the right
-// values after Run has overwritten them, and no later change would correct the record.
+// UpdateRecord compares the values with the record in etcd, not with a cached view. A stale view
+// could still show the correct values after Run has overwritten them with old ones. UpdateRecord
+// would then skip the write, and nothing would correct the record later.
 func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session) error {
 	return m.updateRecord(ctx, p, nil)
 }
 
-// updateRecord implements UpdateRecord. It skips the request if cached, the record in the view, is
-// up to date. cached may be nil.
+// updateRecord implements UpdateRecord. The cached argument is this server's record from the view,
+// or nil. If that record is up to date, updateRecord makes no request.
 func (m *Manager) updateRecord(ctx context.Context, p *etcd.Session, cached *argonv1.Server) error {
 	log, now := m.Log, p.Credentials.Bundle()
 	is := &argonv1.Server{
@@ -206,7 +208,8 @@ func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *cat
 		return a.local.Remove()
 	}
 	if err != nil && recorded && running != 0 {
-		// Quorum may be missing because this member is down.
+		// Stop the member so that it can be restarted, because its failure might be the reason why
+		// there is no quorum.
 		a.local.Stop()
 		return a.local.Start(context.WithoutCancel(ctx), a.config)
 	}
@@ -219,8 +222,9 @@ func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *cat
 	case mine >= 0 && members[mine].id == running && !failed:
 		return nil
 	case mine >= 0 && members[mine].id == running:
-		// Restart the member with its data, however often that fails. Without its data it would
-		// forget its votes and the entries that it has acknowledged.
+		// Keep the member's data for the restart, no matter how often the restart fails. Without
+		// its data, the member would forget its Raft votes and the entries that it has
+		// acknowledged.
 		a.local.Stop()
 	default:
 		if err := a.local.Remove(); err != nil {
@@ -233,9 +237,9 @@ func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *cat
 	return a.join(ctx, p, list.Members, members[mine].id)
 }
 
-// join starts etcd as the member that was added for this server. The peers come from etcd's member
-// list instead of the catalog, because one of them may belong to a removed server that this server
-// is replacing as a voter.
+// join starts etcd as the member that was added for this server. It takes the peers from etcd's
+// member list, because the catalog can lack one of them: a removed server stays an etcd member
+// until this server has replaced it as a voter.
 func (a *etcdCluster) join(ctx context.Context, p *etcd.Session, members []*etcdserverpb.Member, own uint64) error {
 	var peers []string
 	for _, one := range members {

@@ -120,7 +120,8 @@ func (e planInput) alive(m member) bool {
 	return s != nil && s.downFor == 0
 }
 
-// lost reports whether a member's server is not expected to return or should no longer be a member.
+// lost reports whether an etcd member should be replaced, because its server is not expected to
+// return or is no longer allowed to be a member.
 func (e planInput) lost(m member) bool {
 	s := e.find(m.server)
 	return s == nil || s.downFor >= e.grace || s.ineligible || s.drained && !m.learner && e.shouldReplaceDrained()
@@ -135,8 +136,9 @@ func (e planInput) hasSuccessor() bool {
 }
 
 // shouldReplaceDrained reports whether a drained voter should be replaced. That is the case if
-// quorum depends on drained voters and an undrained server can vote instead. All desired voters
-// must also exist and be alive, so that only one voter is replaced at a time.
+// quorum depends on drained voters and an undrained server can vote instead. In addition, the
+// cluster must have the desired number of voters, all of them alive, so that only one voter is
+// replaced at a time.
 func (e planInput) shouldReplaceDrained() bool {
 	voters, staying := e.voters(), 0
 	for _, m := range voters {
@@ -196,8 +198,8 @@ func (e planInput) missing() int {
 	return e.desiredVoters() - len(e.retainedVoters())
 }
 
-// removal removes a voter whose server has left the cluster, a surplus voter, or a lost voter that
-// can be replaced.
+// removal returns the step that removes a voter, if that voter's server has left the cluster, if
+// there are too many voters, or if the voter is lost and can be replaced.
 func (e planInput) removal() voterStep {
 	voters := e.voters()
 	slices.SortFunc(voters, e.worstFirst)
@@ -236,7 +238,7 @@ func (e planInput) worstFirst(a, b member) int {
 	return cmp.Or(
 		cmp.Compare(rank(a), rank(b)),
 		cmp.Compare(e.crowding(b.server), e.crowding(a.server)),
-		// Prefer to remove the newest server, so that the first one stays.
+		// Prefer to remove the newest server, so that the cluster's original server stays a voter.
 		cmp.Compare(b.server, a.server),
 	)
 }

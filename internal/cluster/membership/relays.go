@@ -15,7 +15,7 @@ import (
 
 // LeadRelays chooses the servers that relay the catalog to the others in a large cluster, until ctx
 // is done (docs/decisions/0055). It runs on the leader. The number of relays depends on the
-// cluster's size, and least is the minimum.
+// cluster's size. The least argument is the minimum number.
 func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int) error {
 	p, err := m.Session()
 	if err != nil {

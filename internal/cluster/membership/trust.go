@@ -91,8 +91,9 @@ func mayRestart(st *catalog.State, self string) bool {
 	return true
 }
 
-// trustedCAs returns the CAs to publish in this server's record. While a local etcd still trusts a
-// different set, it returns that set.
+// trustedCAs returns the IDs of the CAs that this server reports as trusted in its record. If one
+// of its etcd members has not been restarted since the CAs changed, trustedCAs returns the older
+// set that the member still trusts.
 func (m *Manager) trustedCAs(p *etcd.Session) []string {
 	own := pki.CAIDs(p.Credentials.Bundle().Trusted)
 	for _, s := range []*etcd.Member{m.Catalog, m.Apps} {

@@ -110,7 +110,7 @@ func (p *Clients) API(serverID string) (*url.URL, http.RoundTripper, error) {
 	return base, c.http.Transport, err
 }
 
-// Follow opens a stream that follows the catalog at the given server. See catalog.Source.
+// Follow opens a stream of catalog changes from the given server. See catalog.Source.
 func (p *Clients) Follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
 	c := p.apiOf(at)
 	return argonv1connect.NewCatalogServiceClient(c.http, c.url).FollowCatalog(ctx)

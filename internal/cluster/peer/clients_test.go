@@ -55,7 +55,7 @@ func TestPeersFollowNoRedirects(t *testing.T) {
 	}
 }
 
-// peersOf returns peers for which handler serves the API of every server.
+// peersOf returns a Clients that reaches the given handler as the API of every server.
 func peersOf(t *testing.T, handler http.Handler) *Clients {
 	api := httptest.NewUnstartedServer(handler)
 	api.EnableHTTP2 = true

@@ -50,9 +50,10 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	if err != nil || !refused {
 		return conn, err
 	}
-	// Try the data address again, because it may have been refused only while the server was
-	// starting. A server accepts no connection until it listens on both addresses (see
-	// dataport.Port.Serve), so it must be listening on both by now.
+	// Try the data address again, because the first attempt might have been refused only because
+	// the server was still starting. A server accepts no connection until it listens on both its
+	// main address and its data address (see dataport.Port.Serve), so it must be listening on both
+	// by now.
 	better, err := dial(link, linkTimeout)
 	if err != nil {
 		return conn, nil

@@ -22,13 +22,15 @@ type conn struct {
 	port     *GRPC
 	serverID string
 	limited  func() bool
-	// in belongs to gRPC's reading goroutine, and out to its writing goroutine.
+	// The in scanner is used only by gRPC's reading goroutine, and the out scanner only by its
+	// writing goroutine.
 	in, out frameScanner
 
 	mu sync.Mutex
 	// counted is set while the connection counts against Limits.Connections.
 	counted bool
-	// held maps each limited stream to its buffered bytes. It is nil after Close.
+	// held maps the ID of each stream that is subject to the limits to its number of buffered
+	// bytes. It is nil after Close.
 	held map[uint32]int
 }
 

@@ -24,12 +24,13 @@ const (
 	// server; further requests wait. It is needed because a response counts towards the byte limit
 	// only after it has been built.
 	maxRunning = 64
-	// priorityReserve is how many priority requests a server may have beyond Limits.Requests.
+	// priorityReserve is the number of extra requests, beyond Limits.Requests, that a server may
+	// have in progress for methods that GRPC.Priority selects.
 	priorityReserve = 64
 )
 
-// errRefused has the code Unavailable, which makes clients retry, at another server if they know
-// one.
+// errRefused has the code Unavailable, which makes clients retry. A client that knows another
+// server retries there.
 var errRefused = status.Error(codes.Unavailable, ErrExceeded.Error())
 
 // GRPC enforces per-server limits on the callers of a gRPC server. Its exported fields are
@@ -86,7 +87,7 @@ func (c countingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	}, info, nil
 }
 
-// request is a limited server's request in progress.
+// request is an in-progress request from a server that is subject to the limits.
 type request struct {
 	conn   *conn
 	stream uint32

@@ -25,8 +25,9 @@ type HTTP struct {
 
 type pendingKey struct{}
 
-// Apply adds the limits to a server that has not started yet. If the server's TLS listener wraps a
-// Pending.Listener, a connection stays pending unless it sends a request with a verified certificate.
+// Apply adds the limits to an HTTP server that has not started yet. If the server's TLS listener
+// wraps a Pending.Listener, each connection counts as unauthenticated until it sends a request with
+// a verified certificate.
 func (h *HTTP) Apply(s *http.Server) {
 	next := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(next, w, r) })
@@ -112,7 +113,8 @@ func compressed(h http.Header) bool {
 	return h.Get("Content-Encoding")+h.Get("Connect-Content-Encoding")+h.Get("Grpc-Encoding") != ""
 }
 
-// countedBody counts the bytes that were read until the request ends.
+// countedBody counts the bytes read from a request body against the caller's limit. They stay
+// counted until the request ends.
 type countedBody struct {
 	io.ReadCloser
 	port     *HTTP
@@ -143,7 +145,8 @@ func (b *countedBody) release() {
 	b.port.bytes.Release(b.serverID, b.held)
 }
 
-// countedWriter counts response data while it waits for the peer to read it.
+// countedWriter counts response data against the caller's byte limit until the caller has read that
+// data.
 type countedWriter struct {
 	http.ResponseWriter
 	port     *HTTP

@@ -47,7 +47,8 @@ type Limits struct {
 	Connections int
 	// Requests includes open streams.
 	Requests int
-	// Bytes counts requests that are in progress and responses that have not been sent yet.
+	// Bytes limits the total size of the requests in progress and of the responses that have not
+	// been sent yet.
 	Bytes int
 }
 

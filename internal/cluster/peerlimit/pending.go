@@ -14,8 +14,9 @@ const (
 	// maxPending is the maximum number of unauthenticated connections. It lets 5,000 servers
 	// connect to three ports at the same instant.
 	maxPending = 16384
-	// fairShareBytes is the share of one IP address. Connections that take an address above it are
-	// the first to be closed.
+	// fairShareBytes is one IP address's fair share of the memory for unauthenticated connections.
+	// When that memory is full, the connections that put an address over its share are closed
+	// first.
 	fairShareBytes = 64 * ConnectionBytes
 )
 
@@ -31,8 +32,8 @@ type Pending struct {
 	mu        sync.Mutex
 	bytes     int
 	byAddress map[string]int
-	// fair and excess are queues of *PendingConn, oldest first. A connection moves to excess when
-	// it takes its address above fairShareBytes.
+	// fair and excess are queues of *PendingConn, oldest first. A connection moves to the excess
+	// queue if it raises the total of its IP address above fairShareBytes.
 	fair, excess list.List
 }
 
@@ -77,12 +78,14 @@ func (l pendingListener) Accept() (net.Conn, error) {
 	return l.pending.Track(conn), nil
 }
 
-// PendingConn is a connection that a Pending may close until Authenticated is called.
+// PendingConn is an unauthenticated connection. Until Authenticated is called, the Pending that
+// tracks the connection may close it to free capacity.
 type PendingConn struct {
 	net.Conn
 	pending *Pending
 	address string
-	// removed is set when the connection no longer counts.
+	// removed is set once the connection no longer counts against the limit on unauthenticated
+	// connections.
 	removed atomic.Bool
 
 	// These fields are guarded by pending.mu.
@@ -98,14 +101,15 @@ func (c *PendingConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close stops counting the connection, and closes it.
+// Close closes the connection and stops counting it against the limit on unauthenticated
+// connections.
 func (c *PendingConn) Close() error {
 	c.release()
 	return c.Conn.Close()
 }
 
-// Authenticated stops counting the connection. From then on, the caller is responsible for applying
-// the authenticated peer's limits.
+// Authenticated stops counting the connection against the limit on unauthenticated connections.
+// From then on, the caller is responsible for applying the authenticated peer's limits.
 func (c *PendingConn) Authenticated() { c.release() }
 
 // Charge counts n more bytes for the connection. If that exceeds the capacity, it closes

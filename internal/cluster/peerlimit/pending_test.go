@@ -54,7 +54,8 @@ func TestPendingEviction(t *testing.T) {
 	for _, tt := range []struct {
 		name           string
 		servers, flood func(int) string
-		// before and after count the flood's connections that arrive before and after the servers'.
+		// The before and after fields are the numbers of attacking connections that arrive before
+		// and after the legitimate servers connect.
 		before, after int
 	}{
 		{"servers share an address", one("127.0.0.1"), nil, 0, 0},

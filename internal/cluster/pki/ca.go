@@ -121,9 +121,9 @@ func CAKeySecretOf(certPEM string) string { return CAKeySecret + "-" + record.CA
 
 // IssueServer signs a server's certificate, which is valid for both client and server
 // authentication. The certificate's only DNS name indicates whether the server is confined. Peers
-// grant trust based on that name, so no text that a server chooses may be used as a DNS name.
-// joined is the serial number of the certificate that the server joined with, or empty if it is
-// joining now.
+// grant trust based on that name, so a DNS name must never contain text that the server chooses.
+// The joined argument is the serial number of the certificate that the server joined with, or empty
+// if it is joining now.
 func (a *CA) IssueServer(request []byte, s *argonv1.Server, joined string, now time.Time) (*x509.Certificate, error) {
 	id := s.GetMeta().GetId()
 	template := &x509.Certificate{

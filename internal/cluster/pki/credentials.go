@@ -15,12 +15,13 @@ import (
 // concurrent use.
 type Credentials struct {
 	Current atomic.Pointer[Bundle]
-	// Superseded fires when a peer proves that the cluster was recovered without this server.
+	// Superseded fires when a peer proves that the cluster was rebuilt by a disaster recovery that
+	// did not include this server.
 	Superseded *Signal
 	// Removed fires when a voter rejects this server as removed from the cluster.
 	Removed *Signal
-	// Demoted is set while this server's record lacks the vote role. The certificate is replaced
-	// with a confined one only later.
+	// Demoted is set while this server's record lacks the vote role. It is needed because the
+	// server's certificate is not replaced with a confined server's certificate until later.
 	Demoted atomic.Bool
 }
 
@@ -138,9 +139,9 @@ func (c *Credentials) ServerTLS(clients tls.ClientAuthType, protocols []string) 
 	return config
 }
 
-// useCurrentBundle makes a listener's configuration use the current certificate and CAs for each
-// connection. The configuration also works for a single connection, when another configuration's
-// GetConfigForClient returns it.
+// useCurrentBundle makes a listener's TLS configuration look up the current certificate and CAs for
+// each connection. The resulting configuration also works when it is returned from the
+// GetConfigForClient callback of another configuration.
 func (c *Credentials) useCurrentBundle(config *tls.Config) {
 	config.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.Bundle().Certificate, nil }
 	config.ClientCAs = c.Bundle().pool
@@ -202,7 +203,8 @@ func (c *Credentials) PeerTLS() *tls.Config {
 	return config
 }
 
-// Confined reports whether this server's certificate or its record confines it.
+// Confined reports whether this server is confined according to either its certificate or its
+// catalog record.
 func (c *Credentials) Confined() bool {
 	return c.Demoted.Load() || IsConfined(c.Bundle().Certificate.Leaf)
 }

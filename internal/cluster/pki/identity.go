@@ -38,8 +38,8 @@ type Identity struct {
 
 const (
 	identityScheme = "argon"
-	// joinSerialParam is the query parameter in a renewed server certificate that holds the serial
-	// that the server joined with.
+	// joinSerialParam is a query parameter of the identity URI in a renewed server certificate. Its
+	// value is the serial number of the certificate that the server joined with.
 	joinSerialParam = "joined"
 )
 

@@ -13,11 +13,11 @@ import (
 	"time"
 )
 
-// This file implements succession certificates. Each recovery starts a new incarnation of the
-// cluster with a new CA, so that no certificate of an earlier incarnation is accepted. In a
-// succession certificate, a former CA certifies the key of the CA that replaced it. Servers present
-// these certificates after their own. A server of an earlier incarnation accepts that it has been
-// superseded only on such proof.
+// This file implements succession certificates. Each disaster recovery creates a new CA and starts
+// a new era of the cluster, called an incarnation, in which no earlier certificate is accepted. In
+// a succession certificate, a former CA certifies the key of the CA that replaced it. Servers
+// append these certificates to their own certificate chain. A server from an earlier incarnation
+// requires this proof before it accepts that its cluster has been replaced.
 
 // ErrSuperseded is returned when the cluster was recovered without this server.
 var ErrSuperseded = errors.New("the cluster was recovered without this server")
@@ -26,7 +26,8 @@ const (
 	successionHost = "succession"
 )
 
-// CertifySuccession signs a certificate in which this CA names next as its successor.
+// CertifySuccession signs a certificate in which this CA names the given CA, next, as its
+// successor.
 func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, now time.Time) (*x509.Certificate, error) {
 	serial, err := newSerial()
 	if err != nil {
@@ -41,8 +42,9 @@ func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, n
 	return x509.ParseCertificate(der)
 }
 
-// supersededBy returns the incarnation that a peer's certificate chain proves, or 0 if the chain
-// proves no successor of ca.
+// supersededBy checks whether a peer's certificate chain proves that ca was replaced in a recovery
+// of the cluster. If so, it returns the recovered cluster's incarnation number, which increases
+// with each recovery. Otherwise it returns 0.
 func supersededBy(chain []*x509.Certificate, ca *x509.Certificate) uint32 {
 	for _, c := range chain[min(1, len(chain)):] {
 		incarnation := successionOf(c)

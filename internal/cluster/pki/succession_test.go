@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestSuccessionIsProven checks that only a member of the later incarnation can prove the
-// succession.
+// TestSuccessionIsProven checks that only a member of the recovered cluster can prove that this
+// cluster has replaced the old one.
 func TestSuccessionIsProven(t *testing.T) {
 	now := time.Now()
 	first, second := newTestCA(t), newTestCA(t)

@@ -52,8 +52,9 @@ func (limit Elements) CheckJSON(text []byte) error {
 	return nil
 }
 
-// remaining subtracts the elements of an encoded message from left. The result is negative if there
-// are too many, or if they are nested too deeply. Malformed input is left to the decoder.
+// remaining returns the given allowance, left, minus the number of elements in an encoded message.
+// The result is negative if there are too many elements, or if they are nested too deeply. It does
+// not report malformed input, which the decoder rejects later.
 func remaining(wire []byte, message protoreflect.MessageDescriptor, left, depth int) int {
 	if depth == 0 {
 		return -1

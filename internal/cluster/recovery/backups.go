@@ -52,11 +52,12 @@ const (
 	backupInterval = time.Hour
 	// backupJitter staggers the servers' backups, so that they do not all run at once.
 	backupJitter = 5 * time.Minute
-	// minBackupInterval is the minimum time between two backups. A change to the servers is backed
-	// up after this delay.
+	// minBackupInterval is the minimum time between two backups. It is also the delay between a
+	// change to the cluster's set of servers and the backup that the change triggers.
 	minBackupInterval = 10 * time.Second
-	// backupDelayPerServer scales minBackupInterval with the cluster's size. In a large cluster
-	// some server's record is always changing, and a backup takes hundreds of MiB.
+	// backupDelayPerServer scales minBackupInterval with the cluster's size. Large clusters need a
+	// longer interval because some server's record is always changing, and each backup is hundreds
+	// of MiB.
 	backupDelayPerServer = 100 * time.Millisecond
 	// The retention policy keeps the newest keptHourly backups, and the newest backup of each of
 	// the last keptDaily days that have one. Their total size is limited to keptBytes, but at least
@@ -64,15 +65,16 @@ const (
 	keptHourly, keptDaily = 24, 7
 	keptBytes             = 256 << 20
 	copyTimeout           = 2 * time.Minute
-	// partialBackupsPerHour is the combined backup rate of all servers with a partial view of the
-	// catalog. Each backup is of the whole catalog, and there may be thousands of such servers.
+	// partialBackupsPerHour is the combined backup rate of all servers that cache only their own
+	// part of the catalog. The rate is limited because each backup covers the whole catalog, and
+	// there may be thousands of such servers.
 	partialBackupsPerHour = 50
 	copySuffix            = ".catalog"
 )
 
 // Run writes catalog backups to this server's directory until ctx is done: at startup, every hour,
-// and soon after the set of servers changes. Servers with a partial view back up less often; see
-// partialBackupsPerHour.
+// and soon after the set of servers changes. Servers that cache only their own part of the catalog
+// back up less often; see partialBackupsPerHour.
 func (b *Backups) Run(ctx context.Context, view *catalog.View) error {
 	errLog := loop.ErrorLog{Log: b.Log, Message: "catalog backup failed; retrying"}
 	copied, pause := "", minBackupInterval
@@ -107,8 +109,8 @@ func copyInterval(st *catalog.State) time.Duration {
 	return max(backupInterval, backupInterval*time.Duration(st.Servers.Len())/partialBackupsPerHour)
 }
 
-// waitForServerChange waits until the servers' fingerprint differs from copied, or until the
-// timeout.
+// waitForServerChange waits until the set of servers has changed since the last backup, or until
+// the timeout. The copied argument is the result of serversFingerprint at that backup.
 func waitForServerChange(ctx context.Context, view *catalog.View, copied string, timeout time.Duration) {
 	t := time.NewTimer(timeout)
 	defer t.Stop()
@@ -129,8 +131,8 @@ func waitForServerChange(ctx context.Context, view *catalog.View, copied string,
 	}
 }
 
-// serversFingerprint summarizes the cluster's servers and their certificates. It is constant for a
-// partial view.
+// serversFingerprint summarizes the cluster's servers and their certificates. It returns a constant
+// if st holds only part of the catalog.
 func serversFingerprint(st *catalog.State) string {
 	if st.ScopeServerID != "" {
 		return st.ScopeServerID
@@ -222,7 +224,8 @@ type storedBackup struct {
 	head CopyHead
 }
 
-// compare orders backups by incarnation and revision, and not by wall clock time.
+// compare orders backups by the cluster's incarnation number, which increases with each recovery,
+// and then by catalog revision. It does not use wall clock time.
 func (c CopyHead) compare(o CopyHead) int {
 	return cmp.Or(cmp.Compare(c.Incarnation, o.Incarnation), cmp.Compare(c.Revision, o.Revision))
 }

@@ -37,8 +37,8 @@ type RecoverOptions struct {
 	Ports               identity.Ports
 	Version             string
 	// VotersGone is the caller's assertion that all former voters are permanently gone. It is
-	// required if the records lack the old CA key. Without that key, the recovered cluster cannot
-	// prove to a returning voter that it has replaced the old cluster.
+	// required if the recovered records lack the old CA key. Without that key, the recovered
+	// cluster cannot prove to a returning voter that the old cluster has been replaced.
 	VotersGone bool
 	// Now is the wall clock. It defaults to time.Now.
 	Now func() time.Time
@@ -180,9 +180,9 @@ func (r *Recovery) useSnapshot(raw, source string) error {
 	return nil
 }
 
-// Execute rebuilds the cluster as a new incarnation, with a new CA and with the directory's server
-// as its only voter. It changes the directory atomically at the end, and returns the directory to
-// which the previous contents were moved.
+// Execute rebuilds the cluster with a new CA and the next incarnation number, and makes the server
+// that owns the data directory its only voter. It changes the directory atomically at the end, and
+// returns the directory to which the previous contents were moved.
 func (r *Recovery) Execute(ctx context.Context) (kept string, err error) {
 	own, err := r.serverRecord()
 	if err != nil {
@@ -253,8 +253,8 @@ func (r *Recovery) checkConflicts(s *argonv1.Server) error {
 	return nil
 }
 
-// nextIncarnation creates the cluster record and the CA of the next incarnation, and has the
-// previous CA certify the new one.
+// nextIncarnation creates the cluster record and the CA of the recovered cluster, and signs a
+// certificate for the new CA with the previous CA's key.
 func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.CA, error) {
 	former, err := r.formerCA()
 	if errors.Is(err, catalog.ErrNotFound) && r.opts.VotersGone {

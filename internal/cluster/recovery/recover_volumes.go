@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// maxGeneration keeps a forged generation from overflowing.
+	// maxGeneration is the generation at which a recovery stops raising a volume's generation, so
+	// that a forged value cannot cause an overflow.
 	maxGeneration = 1 << 63
 	// volumesPerTxn is the number of volume records that a recovery writes in one transaction.
 	volumesPerTxn = 100
@@ -29,11 +30,11 @@ func restoredGeneration(saved uint64, now time.Time) uint64 {
 	return max(saved+record.RestoreGap, uint64(max(now.UnixMicro(), 0)))
 }
 
-// markUnclean clears a restored record's claim that the volume's replicas are identical, because a
-// replica may have missed writes since the backup. The next attachment then keeps one replica as
-// the source, and resyncs the others starting from the saved EqualBefore. If the volume stayed
-// marked clean, the attachment would raise EqualBefore above all the replicas' generation stamps,
-// and their differences would never be repaired.
+// markUnclean clears the flag in a restored volume record that says that all replicas are
+// identical, because a replica may have missed writes since the backup. The next attachment then
+// picks one replica as the source, and resyncs the others from the saved equal-before generation.
+// If the flag stayed set, the attachment would raise that generation above the stamps of all
+// replicas, and their differences would never be repaired.
 func markUnclean(v *argonv1.Volume) {
 	if len(v.GetReplicas()) < 2 || !record.AnyInSync(v) {
 		return

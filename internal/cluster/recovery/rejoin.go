@@ -16,13 +16,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// This file rejoins a server to a cluster that was recovered without it, and so has a new
-// incarnation and a new CA. The server keeps its ID and its replicas.
+// This file rejoins a server to a cluster that was recovered without it and therefore has a new CA.
+// The server keeps its ID and its replicas.
 
-// Rejoin adds the stopped server in dir to the current incarnation of its cluster. It trusts the
-// member at address only if that member presents the CA pinned by the token. kept is the directory
-// to which the previous identity was moved. If Rejoin fails before the server is admitted, nothing
-// is changed.
+// Rejoin adds the stopped server in dir to its cluster again, after the cluster was recovered
+// without it. It trusts the member at address only if that member presents the CA pinned by the
+// token. The result kept is the directory to which the previous identity was moved. If Rejoin fails
+// before the server is admitted, nothing is changed.
 func Rejoin(ctx context.Context, dir, address, tokenText, version string, now time.Time) (server *argonv1.Server, kept string, err error) {
 	d := identity.Dir(dir)
 	if err := d.ResumeStaged(); err != nil {

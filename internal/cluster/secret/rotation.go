@@ -69,17 +69,18 @@ func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets i
 	return r
 }
 
-// Begin starts a rotation to the key id, unless a rotation is already in progress. If lost is not
-// empty, it is the ID of a pending next key that no server has any more, and Begin replaces that
-// key. That is safe because nothing is encrypted with the next key yet.
+// Begin starts a rotation to the key with the given ID, unless a rotation is already in progress.
+// The lost argument is either empty or the ID of the current rotation's new key, if no server has
+// that key any more. Begin then replaces the lost key, which is safe because nothing has been
+// encrypted with it yet.
 func Begin(c *argonv1.Cluster, id, lost string) {
 	if c.GetFormerSecretKeyId() == "" && c.GetNextSecretKeyId() == lost {
 		c.NextSecretKeyId = id
 	}
 }
 
-// SwitchTo makes next the key for new secret values, if it is still the cluster's next key. ca is
-// the apps CA, encrypted with next.
+// SwitchTo starts using the key with ID next for new secret values, provided that the rotation in
+// progress is still to that key. ca is the CA for apps, encrypted with that key.
 func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 	if next != "" && c.GetNextSecretKeyId() == next {
 		c.FormerSecretKeyId, c.SecretKeyId, c.NextSecretKeyId = c.GetSecretKeyId(), next, ""
@@ -88,11 +89,11 @@ func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 }
 
 // maxRetiredKeys limits the list of retired keys that servers must delete. A server that was
-// offline for more rotations than this keeps the older keys.
+// offline for more rotations than this never deletes the keys that have dropped off the list.
 const maxRetiredKeys = 16
 
-// Finish completes the rotation by marking the former key for deletion, if former is still the
-// cluster's former key.
+// Finish completes the rotation by marking the previous key for deletion. It does nothing unless
+// the cluster record still lists the given key ID as its previous key.
 func Finish(c *argonv1.Cluster, former string) {
 	if former == "" || c.GetFormerSecretKeyId() != former {
 		return
@@ -117,5 +118,6 @@ func Needed(c *argonv1.Cluster) (needed, forgotten []string) {
 	return needed, forgotten
 }
 
-// Newest returns the ID of the cluster's newest key: the next one during a rotation.
+// Newest returns the ID of the cluster's newest key. During a rotation, that is the key being
+// rotated to.
 func Newest(c *argonv1.Cluster) string { return cmp.Or(c.GetNextSecretKeyId(), c.GetSecretKeyId()) }

@@ -164,7 +164,7 @@ func (k *Keys) Open(ctx context.Context, s *argonv1.Secret, version uint32) ([]b
 	return nil, fmt.Errorf("secret %s no longer has version %d: restart the workloads that use it", s.GetMeta().GetName(), version)
 }
 
-// Seal encrypts an internal value that is not a user's secret. The last string argument is a label
+// Seal encrypts an internal value that is not a user's secret. The argument named "as" is a label
 // that describes the value and is authenticated as additional data.
 func (k *Keys) Seal(ctx context.Context, keyID, as string, value []byte) (*argonv1.SecretValue, error) {
 	aead, err := k.cipher(ctx, keyID)

@@ -33,8 +33,8 @@ type Change struct {
 
 func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.From, c.To) }
 
-// Changes returns the fields in which a resource differs from the document. have is the request
-// that would create the resource in its current state. Redacted fields are not compared.
+// Changes returns the fields in which a resource differs from the document. The have argument
+// describes the resource's current state as a create request. Redacted fields are not compared.
 func (d *Document) Changes(have proto.Message) []Change {
 	var list []Change
 	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), fieldPath{}, func(c Change) { list = append(list, c) })
@@ -81,8 +81,9 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 	}
 }
 
-// comparedFields returns the fields of a list element that are compared: those in the document and
-// the element's keys, or all fields if it has no keys.
+// comparedFields returns the fields of a list element that are compared. These are the fields that
+// the document sets, plus the key fields that identify the element. If the element's type has no
+// key fields, all its fields are compared.
 func comparedFields(present any, element protoreflect.MessageDescriptor) map[string]any {
 	given, _ := present.(map[string]any)
 	fields, keys := map[string]any{}, listKeys(element)
@@ -179,8 +180,9 @@ func merge(present map[string]any, want, have protoreflect.Message) {
 	}
 }
 
-// mergeList replaces the elements of have with those of want. If have already had an element with
-// the same keys, at any position, the fields that the document omits keep that element's values.
+// mergeList replaces the elements of the current list (have) with those of the document's list
+// (want). If a current element, at any position, has the same key fields as a new element, the new
+// element keeps the current values of the fields that the document omits.
 func mergeList(present []any, want, have protoreflect.List) {
 	var existing []protoreflect.Message
 	for i := range have.Len() {

@@ -131,8 +131,8 @@ func Sort(list []*Document) (err error) {
 	return err
 }
 
-// rank orders documents by kind. An app that joins a messaging group follows the other apps,
-// because one of them must allow it first.
+// rank orders documents by kind. An app that joins a messaging group is ordered after the other
+// apps, because the app that owns the group must allow it first.
 func (d *Document) rank() int {
 	rank := 2 * slices.Index(Kinds, d.Kind)
 	if g, ok := d.Request.(*argonv1.CreateAppRequest); ok {

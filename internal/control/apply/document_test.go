@@ -9,7 +9,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// A document that Read skipped without an error would be pruned.
+// Read must never skip a document silently, because pruning would then remove the document's
+// resource.
 func TestReadSkipsNoDocument(t *testing.T) {
 	const a, b = "{kind: volume, name: a}", "{kind: volume, name: b}"
 	for _, text := range []string{
@@ -33,7 +34,8 @@ func TestReadSkipsNoDocument(t *testing.T) {
 	}
 }
 
-// An emptied file would otherwise have all its resources pruned.
+// Pruning refuses an empty file, because it would otherwise remove all resources that the file used
+// to define.
 func TestPruneRefusesEmptyFile(t *testing.T) {
 	for _, content := range []string{"", "# nothing\n---\n"} {
 		_, err := Service{}.Prune(t.Context(), &argonv1.PruneRequest{
@@ -49,7 +51,8 @@ func TestPruneRefusesEmptyFile(t *testing.T) {
 	}
 }
 
-// Scalars and merge keys keep the meaning that they have in Kubernetes manifests, but keys are text.
+// YAML scalars and merge keys ("<<") are interpreted as in Kubernetes manifests, except that
+// mapping keys are always strings.
 func TestReadYAMLForms(t *testing.T) {
 	want := &argonv1.CreateVolumeRequest{Name: "a", On: "s1", SizeBytes: 1e9, Replicas: 3, Trust: true, Labels: map[string]string{"1": "2026-01-02", "b": "hi"}}
 	d := read(t, "{<<: [{kind: volume, replicas: 1}, {kind: app}], name: a, on: s1, sizeBytes: 1e9, replicas: 0x3, trust: yes, labels: {1: 2026-01-02, b: !!binary aGk=}}")

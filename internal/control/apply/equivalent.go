@@ -14,7 +14,8 @@ import (
 // The cluster fills in defaults and normalises values. This file describes how, so that a second
 // apply of the same document finds no difference.
 
-// same reports whether have is what the cluster stores for the value want.
+// same reports whether the stored value (have) equals the document's value (want) after the
+// cluster's defaults and normalisation are applied.
 func same(f protoreflect.FieldDescriptor, want, have protoreflect.Value) bool {
 	switch {
 	case want.Equal(have):
@@ -79,8 +80,8 @@ func emptyMeansAbsent(m protoreflect.Message) bool {
 	return proto.Size(m.Interface()) == 0 && slices.Contains([]protoreflect.Name{"Limits", "Model", "Storage"}, m.Descriptor().Name())
 }
 
-// listKeys returns the fields that identify an element of a list of messages. Without keys, an
-// element is a single value, such as a port, and is compared and replaced as a whole.
+// listKeys returns the fields that identify an element in a list of messages. If there are none, as
+// for a port, the element is compared and replaced as a whole.
 func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 	switch element.Name() {
 	case "AppVolume":
@@ -93,12 +94,13 @@ func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 	return nil
 }
 
-// outputOnly lists the fields that only the cluster sets. A document may have them, because the
-// output of `show -o yaml` does, but they are not compared.
+// outputOnly lists the fields that only the cluster sets. They are allowed in a document, because
+// the output of `show -o yaml` includes them, but they are not compared.
 var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1.Container.mounts"}
 
-// omitClusterFields removes the fields whose value the cluster chooses from present, the fields
-// that a document sets. prefix is the path of m in the request.
+// omitClusterFields removes entries from the present map, which holds the fields that a document
+// sets. It removes each field whose value is chosen by the cluster. prefix is the path of m in the
+// request.
 func omitClusterFields(kind string, present map[string]any, m protoreflect.Message, prefix string) {
 	for name, inside := range present {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))

@@ -14,8 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// ignoredFields returns warnings about the creation-only fields (see createOnly) of documents whose
-// objects exist. It must be called after plan, which resolves the documents' references.
+// ignoredFields returns warnings about fields that are ignored because they apply only at creation
+// (see createOnly) and the document's object already exists. It must be called after plan, which
+// resolves the documents' references.
 func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	for _, d := range documents {
 		var fields creationFields
@@ -35,9 +36,9 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	return warnings
 }
 
-// creationFields lists a document's creation-only fields that will not be applied. different holds
-// those that differ from the existing object, and unknown those whose original value the API does
-// not return.
+// creationFields lists a document's creation-only fields that will not be applied. The "different"
+// list holds the fields that differ from the existing object. The "unknown" list holds the fields
+// that cannot be compared, because the API does not return their original value.
 type creationFields struct{ different, unknown []string }
 
 func addIf(list *[]string, field string, condition bool) {
@@ -84,7 +85,8 @@ func (p *State) otherImage(v *argonv1.Volume, image string) bool {
 	return image != "" && (v.GetImageId() == "" || image != p.names[resource(catalog.KindImage, v.GetImageId())])
 }
 
-// otherStorage reports whether want has storage constraints that differ from those of v.
+// otherStorage reports whether the requested storage constraints (want) differ from those of volume
+// v.
 func otherStorage(v *argonv1.Volume, want *argonv1.Storage) bool {
 	return proto.Size(want) > 0 && !proto.Equal(want, v.GetStorage())
 }

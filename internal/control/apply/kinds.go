@@ -10,13 +10,14 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// kind extends a record kind of the catalog, whose descriptor covers storage and replication. It
-// drives parsing, planning, applying, exporting, watching and pruning. The two cannot be one value,
-// because this part calls operations, which the catalog must not import.
+// kind describes how one kind of resource is parsed, planned, applied, exported, watched and
+// pruned. The catalog has its own descriptor for each kind, which covers storage and replication.
+// The two descriptors are separate because this one calls API operations, which the catalog must
+// not import.
 type kind struct {
 	// record is the kind's name in the catalog.
 	record string
-	// alias is the kind's name in documents, if it differs from record.
+	// alias is the kind's name in documents, if that differs from its name in the catalog.
 	alias string
 	// request is an empty create request, which is the schema of the documents.
 	request proto.Message

@@ -10,9 +10,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// alignMachine rewrites have, which describes an existing machine, so that it can be compared field
-// by field with want, the request from the machine's document. It returns the volume resizes that
-// the document asks for.
+// alignMachine rewrites the description of an existing machine (have) so that it can be compared
+// field by field with the request from the machine's document (want). It returns the volume resizes
+// that the document asks for.
 func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
 	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
 	// volume beyond it.

@@ -50,8 +50,8 @@ func under(field string, fields []string) bool {
 // Plan returns the necessary steps in execution order. The error lists every problem.
 func (p *State) Plan(desired []*Document) ([]Step, error) { return p.plan(desired, desired) }
 
-// plan is like Plan, but returns steps only for the selected documents. Their references may point
-// to any document in desired.
+// plan is like Plan, but returns steps only for the selected documents. Those documents may refer
+// to any document in the full list, desired.
 func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	for _, d := range selected {
 		err = errors.Join(err, p.checkReferences(d, desired))

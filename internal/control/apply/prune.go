@@ -74,7 +74,8 @@ type pruner struct {
 	selector map[string]string
 	// declared holds the resources that have a document.
 	declared map[ops.Resource]bool
-	// users holds the documents, followed by the existing resources.
+	// users lists everything that can depend on a resource: first the documents, then the existing
+	// resources.
 	users []user
 }
 
@@ -105,8 +106,8 @@ func (p pruner) matches(key ops.Resource) bool {
 	return kindNamed(key.Kind).remove != nil && ops.HasLabels(meta.GetLabels(), p.selector)
 }
 
-// inheritedLabel returns the key of a selected label that a resource inherited, or "". No user put
-// such a resource into the pruned set.
+// inheritedLabel returns the key of a selector label that a resource inherited when it was cloned,
+// or "" if there is none. Such a resource is not pruned, because nobody labeled it explicitly.
 func (p pruner) inheritedLabel(key ops.Resource) string {
 	for _, label := range p.state.meta[key].GetInheritedLabels() {
 		if _, selected := p.selector[label]; selected {
@@ -127,8 +128,9 @@ func (p pruner) reasonToKeep(key ops.Resource) string {
 	return ""
 }
 
-// remainingUser returns a document or resource that depends on key and is not pruned itself.
-// visited holds the resources that the search has reached, because dependencies can form cycles.
+// remainingUser returns a document or resource that depends on the resource identified by key and
+// is not itself being pruned. The visited map holds the resources that the search has reached,
+// because dependencies can form cycles.
 func (p pruner) remainingUser(key ops.Resource, visited map[ops.Resource]bool) (_ ops.Resource, ok bool) {
 	visited[key] = true
 	removal := p.state.removal(key)
@@ -155,7 +157,8 @@ func (p pruner) check(r *argonv1.PruneStep) error {
 		}
 		destroyed = append(destroyed, resource(catalog.KindVolume, v))
 	}
-	// The remove operations check the protection too, but only after earlier removals have happened.
+	// Check deletion protection now. The remove operations check it too, but by then other
+	// resources would already have been removed.
 	for _, key := range destroyed {
 		if err := ops.CheckUnprotected(key.Kind, p.state.meta[key]); err != nil {
 			return err

@@ -69,9 +69,10 @@ func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(cont
 	return res, err
 }
 
-// Parse returns the documents of files in dependency order. The error lists every mistake. At least
-// one document is required. For pruning, every file must have one: a failed template or download
-// usually leaves an empty file, and pruning would remove every resource that the file defined.
+// Parse parses the files and returns their documents in dependency order. The error lists every
+// mistake. At least one document is required. If pruning is set, every file must contain a
+// document: a failed template or download usually leaves an empty file, and pruning would remove
+// every resource that the file defined.
 func Parse(files []*argonv1.ManifestFile, pruning bool) (list []*Document, err error) {
 	var names []string
 	for _, f := range files {
@@ -87,7 +88,7 @@ func Parse(files []*argonv1.ManifestFile, pruning bool) (list []*Document, err e
 	return list, err
 }
 
-// invalid converts joined errors, which are one per line, to an API error, which is a single line.
+// invalid converts a multi-line error from errors.Join to a single-line API error.
 func invalid(err error) error {
 	return ops.Errorf(ops.ReasonInvalid, "%s", strings.ReplaceAll(err.Error(), "\n", "; ")).Suggest(ops.RemediesOf(err)...)
 }
@@ -217,8 +218,9 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream op
 	return nil
 }
 
-// approvedSteps plans the documents of the approved steps again, and gives the new steps the
-// revisions and images of the approved ones. Without approved steps it plans all documents.
+// approvedSteps plans again for the documents whose steps the client has approved. It copies the
+// revisions and images from the approved steps to the new ones. If no steps were approved, it plans
+// all documents.
 func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep) ([]Step, error) {
 	byKey := map[ops.Resource]*argonv1.ApplyStep{}
 	for _, a := range approved {

@@ -81,8 +81,9 @@ func mapOf(n *yamlv3.Node, depth int) (fields map[string]any, err error) {
 	return fields, nil
 }
 
-// expandMergeKey replaces the key "<<" with those entries of its maps that fields lacks
-// (https://yaml.org/type/merge.html). It reports whether the key is absent or valid.
+// expandMergeKey expands the YAML merge key "<<" (https://yaml.org/type/merge.html). It removes
+// that key from the fields map, and adds each merged entry that the map does not already contain.
+// It reports whether the merge key is absent or valid.
 func expandMergeKey(fields map[string]any) bool {
 	value, ok := fields["<<"]
 	if !ok {
@@ -107,9 +108,11 @@ func expandMergeKey(fields map[string]any) bool {
 	return true
 }
 
-// checkExpansion rejects a document that its YAML aliases make too large or infinite.
+// checkExpansion rejects a document that would be too large or infinite once its YAML aliases are
+// expanded.
 func checkExpansion(root *yamlv3.Node, text []byte) error {
-	// Leading newlines only align the line numbers with the file.
+	// Do not count leading newlines. They are padding that makes the document's line numbers match
+	// those of the file.
 	limit := maxExpansion * len(bytes.TrimLeft(text, "\n"))
 	anchors := map[*yamlv3.Node]int{}
 	var size func(*yamlv3.Node) int

@@ -138,8 +138,9 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 	return txn.Commit(ctx)
 }
 
-// clear performs the steps of each action that are outside its transaction. The actions for which a
-// step failed are returned in left.
+// clear performs the steps that are not part of an action's transaction, such as deleting a
+// volume's status. It returns the actions that succeeded, and separately those for which a step
+// failed.
 func (o Options) clear(ctx context.Context, actions []Action) (done, left []Action, failed error) {
 	for _, a := range actions {
 		var err error

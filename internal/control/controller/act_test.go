@@ -71,8 +71,8 @@ func TestConflictDoesNotBlockBatch(t *testing.T) {
 	}
 }
 
-// A step outside the transaction can fail after the commit. No record changes in that case, so the
-// action must be reported as unapplied or nothing would replan it.
+// An action whose step outside the transaction fails after the commit must be reported as
+// unapplied. Otherwise it would never be planned again, because the failure changes no record.
 func TestFailedClearIsRetried(t *testing.T) {
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
 	if err != nil {

@@ -242,8 +242,8 @@ func (p *Planner) misplaced(g *argonv1.App, m *argonv1.Machine) bool {
 	return server != nil && !apps.MatchesServer(g, server)
 }
 
-// onLostServer reports whether an instance is bound to a lost server and therefore cannot be acted
-// on.
+// onLostServer reports whether an instance is bound to a server that has failed, so that the
+// controller cannot act on the instance.
 func (p *Planner) onLostServer(m *argonv1.Machine) bool {
 	on := m.GetInstanceOf().GetServerId()
 	return on != "" && p.lost(on)
@@ -262,7 +262,8 @@ func (p *Planner) isSettled(m *argonv1.Machine) bool {
 	return true
 }
 
-// updateAppStatus records changes to an app's problem and the completion of its update.
+// updateAppStatus updates an app's status when its reported problem changes or its rolling update
+// completes.
 func (p *Planner) updateAppStatus(g *argonv1.App, instances []*argonv1.Machine, problem string) {
 	next := proto.CloneOf(g)
 	next.Problem, next.UpdatePaused = problem, false

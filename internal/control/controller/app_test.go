@@ -345,8 +345,8 @@ func TestInstanceVolumes(t *testing.T) {
 	}
 }
 
-// A new server's instance does not reuse a number whose volume is on an absent server. That server
-// gets the number back when it returns.
+// In an app that runs on every server, a new server does not get an instance number whose local
+// volume is on an absent server. The absent server gets that number back when it returns.
 func TestLocalVolumesEverywhere(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Everywhere = 0, true

@@ -17,8 +17,8 @@ import (
 // This file detects failed app updates and rolls them back or pauses them.
 
 // handleFailedUpdate rolls back or pauses an app's update if a new instance has failed, and reports
-// whether it did either. If problem is not empty, it describes another problem of the app and is
-// appended to the reason for the pause.
+// whether it did either. The problem argument describes any other problem that the app has. If it
+// is not empty, it is appended to the reason for the pause.
 func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machine, problem string) bool {
 	good := apps.LastGood(g)
 	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
@@ -60,7 +60,8 @@ func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 	return true
 }
 
-// rollBack returns an app to the revision at index good of its history.
+// rollBack returns an app to an earlier revision. The good argument is the index of that revision
+// in the app's history.
 func (p *Planner) rollBack(g *argonv1.App, good int, why string) {
 	next := proto.CloneOf(g)
 	previous := next.GetHistory()[good]

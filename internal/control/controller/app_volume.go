@@ -17,8 +17,9 @@ import (
 // This file creates and grows the volumes of app instances.
 
 // provisionVolumes returns an action that creates an instance's missing volumes. The action also
-// rewrites the existing volumes that the instance starts to use, so that it conflicts with a
-// concurrent removal or attachment. The caller adds the instance's record.
+// writes the records of the existing volumes that the instance starts to use, so that it fails if
+// one of them is concurrently removed or attached. The caller adds the instance's record to the
+// action.
 func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	var a Action
 	place := apps.Slot{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
@@ -47,7 +48,8 @@ func uses(m *argonv1.Machine, v *argonv1.Volume) bool {
 	return slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 }
 
-// discardVolumes removes from the ledger the volumes that an abandoned action would have created.
+// discardVolumes releases the capacity that the planner reserved for the new volumes of an action
+// that will not be applied.
 func (p *Planner) discardVolumes(a Action) {
 	for _, created := range a.Create {
 		if v, ok := created.(*argonv1.Volume); ok {
@@ -81,8 +83,8 @@ func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, er
 	return a, nil
 }
 
-// putInstance records a changed instance in one transaction with the action that updateInstance
-// returned.
+// putInstance adds the changed instance m to action a, which updateInstance returned, so that both
+// are committed in one transaction.
 func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
 	p.ledger.PutMachine(m)
 	a.Why = fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), what)

@@ -36,10 +36,12 @@ type balancer struct {
 	lastSearch time.Time
 	search     balance.Search
 	pace       balance.Pace
-	// requested is the timestamp of the one-time rebalance request for which search was started.
+	// requested is the timestamp of the one-time rebalance request that started the current search
+	// for moves.
 	requested time.Time
-	// measured holds the servers with multiple disks that have reported disk usage since they were
-	// last found balanced.
+	// measured holds the servers whose disks need to be checked for imbalance. These are the
+	// servers with multiple disks that have reported their disk usage since they were last found to
+	// be balanced.
 	measured btree.Set[string]
 }
 
@@ -75,8 +77,8 @@ func (p *Planner) Balance() []Action {
 	return p.actions
 }
 
-// balanceDisks moves replicas between the disks of a server. It starts one move per server, and
-// stops when the plan holds most actions.
+// balanceDisks moves replicas between the disks of a server. It starts one move per server. The
+// most argument is the maximum number of actions in the plan.
 func (p *Planner) balanceDisks(most int) {
 	for _, id := range p.balancer.measured.Keys() {
 		if len(p.actions) >= most {
@@ -115,9 +117,10 @@ func (p *Planner) move(m balance.Move) {
 	p.putMachine(m.Machine, next, message, record.MachineEvent(next, argonv1.Severity_SEVERITY_INFO, "machine-moving", message))
 }
 
-// moveReplica adds a replica to replace old. Once the new replica is in sync, the store removes
-// the old one. If disk is empty, the server chooses the disk. why completes the event message with
-// the reason for leaving the old location, such as "has higher usage".
+// moveReplica adds a replica to replace the given old one. Once the new replica is in sync, the
+// store removes the old one. If disk is empty, the server chooses the disk. The why argument is the
+// reason for leaving the old location, such as "has higher usage", and becomes part of the event
+// message.
 func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
 	next := proto.CloneOf(v)
 	for _, r := range next.GetReplicas() {

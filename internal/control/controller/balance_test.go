@@ -278,7 +278,7 @@ func TestBalanceRateLimit(t *testing.T) {
 }
 
 // In any cluster that grows and shrinks, no action leaves a volume with fewer in-sync replicas than
-// desired. carry checks every action.
+// desired. The carry helper checks this for every action.
 func TestBalanceKeepsReplicas(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		b := newBalanceCluster(r, argonv1.Balance_BALANCE_AUTO)
@@ -303,8 +303,8 @@ func TestBalanceKeepsReplicas(t *testing.T) {
 	})
 }
 
-// A replica that gains a clone while it is being replaced can never be removed. It must not stay
-// marked as moving forever.
+// If a clone starts to read from a replica that is being replaced, that replica can no longer be
+// removed. The move must then end, so that the replica does not stay marked as moving forever.
 func TestMoveEndsForAClone(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	v := f.volume("v", 2, "a:in", "b:in", "c:in")

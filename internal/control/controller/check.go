@@ -12,11 +12,14 @@ import (
 )
 
 const (
-	// checkInterval is the time between full plans in a small cluster.
+	// checkInterval is how often a small cluster plans the whole catalog to verify that incremental
+	// planning has missed nothing.
 	checkInterval = 10 * time.Second
-	// checkCostRatio limits full plans to 1/checkCostRatio of the elapsed time.
+	// checkCostRatio limits the time spent on planning the whole catalog, as a check of incremental
+	// planning, to 1/checkCostRatio of the elapsed time.
 	checkCostRatio = 1000
-	// syncTimeout bounds how long planning waits for a check.
+	// syncTimeout bounds how long planning waits for the view to catch up with the leader's own
+	// writes before it checks for missed actions.
 	syncTimeout = 200 * time.Millisecond
 )
 
@@ -29,8 +32,8 @@ type check struct {
 	running sync.WaitGroup
 	// found receives the records that appear to need action. It is nil while no check is running.
 	found chan finding
-	// ahead is true if the leader has made changes that its view may not show yet. In a stale view
-	// those changes would appear to be missed.
+	// ahead is true if the leader has committed changes that its view might not show yet. A check
+	// against such a stale view would wrongly report those changes as missed.
 	ahead bool
 	// sync waits until the view reflects all committed writes.
 	sync func(context.Context) error
@@ -63,8 +66,8 @@ func (c *check) missed(ctx context.Context, p *Planner, s planInput) []Action {
 		if len(f.records) == 0 {
 			return nil
 		}
-		// The catalog may have changed since the check. Only actions that are still needed were
-		// missed.
+		// Plan the reported records again, because the catalog may have changed since the check. An
+		// action counts as missed only if it is still needed.
 		actions := p.Plan(s.st, catalog.Changes{Refs: f.records}, s.now, s.seen)
 		for i, a := range actions {
 			if !a.EventOnly {

@@ -106,8 +106,9 @@ func TestNewDiskIsFilled(t *testing.T) {
 	}
 }
 
-// TestParentLeavesWithItsClone checks that a clone keeps only the parent replica that it reads from
-// in place. When both the parent and the clone must leave a server, neither blocks the other.
+// TestParentLeavesWithItsClone checks that a clone prevents a replica of its parent volume from
+// moving only if the clone reads from that replica. When both the parent and the clone must leave a
+// server, neither blocks the other.
 func TestParentLeavesWithItsClone(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	room := &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}

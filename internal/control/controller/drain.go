@@ -106,8 +106,9 @@ func (p *Planner) unplaceableReason(m *argonv1.Machine) string {
 	return ""
 }
 
-// projectedLedger returns a ledger in which all moving machines, except the given one, have been
-// placed, so that the capacity they will need is not counted as free.
+// projectedLedger returns the servers' capacity as it will be once all moving machines, except the
+// given one, have been placed. The capacity that those machines will need is therefore not counted
+// as free.
 func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
 	ledger := p.ledger.Fork()
 	for m := range p.st.MachinesMoving() {

@@ -56,7 +56,8 @@ func TestDrainMovesMachines(t *testing.T) {
 		m.Assignment.Move = &argonv1.Move{FromServerId: "a", Epoch: 3}
 		return m
 	}
-	// sent gives a machine a pending migration to b; failed gives it a failed one.
+	// The sent helper gives a machine a pending migration to server b. The failed helper gives it a
+	// failed migration.
 	sent := func(m *argonv1.Machine) *argonv1.Machine {
 		workload.RequestMigration(m.Assignment, "i", "b", noon, time.Minute)
 		return m

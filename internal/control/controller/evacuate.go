@@ -19,19 +19,20 @@ type evacuation struct {
 	// state is the catalog state of the plan that these counts belong to.
 	state   *catalog.State
 	traffic *balance.Traffic
-	// held is the set of servers from which a replica could not be copied because of the limits.
-	// The rest of the plan skips placement for their other replicas.
+	// held is the set of servers whose evacuation has reached the limits on concurrent copies. For
+	// the rest of the plan, the planner does not look for new locations for their replicas.
 	held map[string]bool
 }
 
-// Throttled reports whether this plan may start no more replica moves from a server.
+// Throttled reports whether this plan has reached its limit on replica moves from the given server.
 func (s scheduler) Throttled(from string) bool {
 	p := s.p
 	return p.evacuation.state == p.st && p.evacuation.held[from]
 }
 
 // ReserveCopy reports whether a volume may be copied to the given servers now, and if so counts the
-// copies against the limits. from is the server being evacuated, or "" if the copies are not limited.
+// copies against the limits on concurrent copies. The from argument is the server being evacuated,
+// or "" if the limits do not apply to these copies.
 func (s scheduler) ReserveCopy(v *argonv1.Volume, from string, to []string) bool {
 	p := s.p
 	if from == "" {

@@ -101,8 +101,8 @@ func (f fixture) basedOn(image string, replicas ...string) fixture {
 	return f
 }
 
-// plan runs the planner at noon. absent is how long the lost servers have been lost. If it is
-// positive, their loss counts as already reported.
+// plan runs the planner at noon. The absent argument is how long ago the failed servers were
+// declared lost. If it is positive, the planner assumes that their loss has already been reported.
 func (f fixture) plan(absent time.Duration) []Action {
 	seen := f.watched(noon.Add(-absent)).Observe(f.State, noon)
 	told := map[string]bool{}
@@ -112,8 +112,8 @@ func (f fixture) plan(absent time.Duration) []Action {
 	return Plan(f.Relink(), noon, seen, told)
 }
 
-// watched returns an Observation that started a day ago, when every server had a lease, and that
-// first saw the fixture's current state at the time since.
+// watched returns an Observation that started a day ago, when every server had a lease. The since
+// argument is the time at which the Observation first saw the fixture's current state.
 func (f fixture) watched(since time.Time) Observation {
 	before := f.Clone()
 	for id := range f.Checkpoints.All() {

@@ -70,8 +70,8 @@ func (p *Planner) job(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
 	p.updateAppStatus(g, nil, problem)
 }
 
-// maybeStartRun starts a job's next run if it is due. It reports whether it has handled the job for
-// this plan.
+// maybeStartRun starts a job's next run if it is due. It returns true if the job needs no further
+// planning in this pass.
 func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false

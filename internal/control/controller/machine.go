@@ -170,7 +170,8 @@ func (p *Planner) endMigration(m *argonv1.Machine, why string) {
 }
 
 // waitsForDisk describes the first of the machine's volumes that no server can currently serve, or
-// returns "" if all are available. Moving a machine away from its data would be pointless.
+// returns "" if all are available. While a volume is unavailable, moving the machine to another
+// server would not help.
 func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := p.st.Volumes.Get(id)
@@ -184,8 +185,8 @@ func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	return ""
 }
 
-// putMachine plans the change from old to next, if they differ. The events are emitted only with
-// the change, so an unchanged state is not reported twice.
+// putMachine plans an update of a machine's record if the new record (next) differs from the old
+// one. The events are emitted only with an update, so an unchanged state is not reported twice.
 func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...*argonv1.Event) {
 	if old.GetAssignment().GetEpoch() == next.GetAssignment().GetEpoch() && proto.Equal(old, next) { // comparing epochs first is cheaper
 		return

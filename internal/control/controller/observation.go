@@ -11,12 +11,12 @@ import (
 )
 
 // Observation records what one observer has seen in the catalog, timed by the observer's own clock.
-// It alone determines whether a server is lost, because timestamps in records come from other
-// hosts' clocks, which may be arbitrarily wrong and may be stepped at any time. An Observation is
-// immutable; Observe returns the next one.
+// Only the Observation determines whether a server is lost. The timestamps in records are not used,
+// because they come from other hosts' clocks, which may be arbitrarily wrong and may be stepped at
+// any time. An Observation is immutable; Observe returns the next one.
 type Observation struct {
-	// Lost maps each lost server to the time at which this observer noticed the loss. A server that
-	// is not listed may still lack a lease; see Observe.
+	// Lost maps each lost server to the time at which this observer noticed the loss. A server
+	// without a lease is not listed while it is within a grace period; see Observe.
 	Lost map[string]time.Time
 
 	// servers and leases are keyed by server ID, and checkpoints by checkpoint ID.
@@ -31,16 +31,16 @@ type sighting struct {
 	at      time.Time
 }
 
-// Observe returns the observation that follows from the current catalog state. now must come from a
-// single monotonic clock, such as time.Now.
+// Observe returns the observation that follows from the current catalog state. The now argument
+// must come from a single monotonic clock, such as time.Now.
 //
 // A server is lost when its lease has expired. etcd expires a lease one full TTL after its last
 // renewal, so the server's supervisor has stopped its guests by then.
 //
-// No server is lost while every lease is recent. In that case the whole cluster has just recovered
-// from a power failure or a loss of quorum, and the remaining servers get two lease periods to
-// return before their machines are moved. A server that has just joined gets the same grace period.
-// To a newly started observer, every lease is recent.
+// No server is declared lost while all existing leases are new, because that means that the whole
+// cluster has just recovered from a power failure or a loss of quorum. The missing servers then get
+// two lease periods to return before their machines are moved. A server that has just joined gets
+// the same grace period. A newly started observer treats every lease as new.
 func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 	next := Observation{
 		Lost:        map[string]time.Time{},
@@ -69,7 +69,8 @@ func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 	return next
 }
 
-// updateSighting returns the sighting of a record that currently exists.
+// updateSighting returns the given version of a record together with the time at which that version
+// was first seen. The record must currently exist.
 func updateSighting(before map[string]sighting, id string, version int64, now time.Time) sighting {
 	if s, known := before[id]; known && s.version == version {
 		return s
@@ -115,9 +116,9 @@ func NewObserver(view *catalog.View, now func() time.Time) *Observer {
 	return &Observer{view: view, feed: view.Feed(), now: now}
 }
 
-// Run observes the catalog until ctx is done, and returns ctx.Err(). A server whose view is scoped
-// to its own part of the catalog cannot become the leader. Such a server stops observing and
-// discards its observation, which could otherwise be long out of date when observing resumes.
+// Run observes the catalog until ctx is done, and returns ctx.Err(). A server that caches only its
+// own part of the catalog cannot become the leader, so it stops observing. It also discards its
+// observation, which could otherwise be long out of date when observing resumes.
 func (o *Observer) Run(ctx context.Context) error {
 	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
@@ -190,8 +191,8 @@ func (o *Observer) refreshLocked() (*catalog.State, time.Time) {
 	return st, now
 }
 
-// changedBy reports whether any of the changes that produced st affects an Observation. For server
-// records, only their existence matters.
+// changedBy reports whether any change in c affects an Observation. st is the catalog state after
+// those changes. For server records, only creation and deletion matter.
 func (o Observation) changedBy(st *catalog.State, c catalog.Changes) bool {
 	for r := range c.Refs {
 		if _, seen := o.servers[r.ID]; r.Kind == catalog.KindServer && seen != st.Servers.Has(r.ID) {

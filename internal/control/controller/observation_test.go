@@ -98,7 +98,8 @@ func TestLossDetectionIgnoresRemoteClocks(t *testing.T) {
 	})
 }
 
-// After a clock error, periodic work still recurs, and does not recur immediately.
+// If the last run of periodic work was recorded by a wrong clock, the work is neither postponed
+// indefinitely nor repeated immediately.
 func TestIntervalsTolerateClockErrors(t *testing.T) {
 	p := NewPlanner()
 	p.now = noon

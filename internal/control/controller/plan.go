@@ -19,7 +19,8 @@ type Action struct {
 	Why string
 	// Create lists new records.
 	Create []proto.Message
-	// Put and Delete list records at the revision they were planned from.
+	// Put and Delete list the records to write and to delete. Each record carries the revision that
+	// the planner read.
 	Put, Delete []proto.Message
 	// ClearStatus is the ID of a volume whose status should be deleted.
 	ClearStatus string
@@ -45,8 +46,9 @@ func (p *Planner) grace() time.Duration {
 	return record.ReplicaGrace(p.st.Cluster.GetSettings())
 }
 
-// due reports whether periodic work that last ran at a recorded time is due again. The timestamp
-// may come from a wrong clock, so it is ignored if it is more than one interval in the future.
+// due reports whether periodic work is due again, given the recorded time of its last run and its
+// interval. The timestamp may come from a wrong clock, so it is ignored if it is more than one
+// interval in the future.
 func (p *Planner) due(last *timestamppb.Timestamp, every time.Duration) bool {
 	passed := p.now.Sub(last.AsTime())
 	if passed >= every || -passed > every {

@@ -39,7 +39,8 @@ type Planner struct {
 	scrubbing bool
 
 	queue *workQueue
-	// ledger tracks st and applies changes to its machines, volumes and images.
+	// ledger tracks the capacity used on each server in st. The planner changes the machines,
+	// volumes and images in st through it.
 	ledger *placement.Ledger
 	// reportedLost holds the servers for which a server-lost event has been emitted.
 	reportedLost map[string]bool
@@ -59,8 +60,8 @@ func NewPlanner() *Planner {
 	return &Planner{driverOf: driver.For, reportedLost: map[string]bool{}, queue: newWorkQueue()}
 }
 
-// Plan returns the actions to take now. changes lists the changes since the state of the previous
-// plan, and seen must be an observation of st.
+// Plan returns the actions to take now. The changes argument lists the catalog changes since the
+// previous plan. The seen argument must be an Observation of st.
 func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) []Action {
 	todo := p.queue.next(st, changes, now, seen)
 	p.now, p.seen, p.actions = now, seen, nil
@@ -110,8 +111,8 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 	}
 }
 
-// Plan returns the actions for the whole catalog, independently of any earlier plan. told holds the
-// servers that have already been reported as lost.
+// Plan returns the actions for the whole catalog, independently of any earlier plan. The told
+// argument holds the servers that have already been reported as lost.
 func Plan(st *catalog.State, now time.Time, seen Observation, told map[string]bool) []Action {
 	p := NewPlanner()
 	p.reportedLost = told
@@ -123,7 +124,7 @@ func (p *Planner) act(a Action) {
 	p.actions = append(p.actions, a)
 }
 
-// wait requeues the current record for the next plan, regardless of what changes.
+// wait requeues the current record for the next plan, even if nothing changes in the catalog.
 func (p *Planner) wait() { p.queue.add(p.subject) }
 
 // at requeues the current record at time t.

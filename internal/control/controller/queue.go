@@ -13,8 +13,8 @@ import (
 
 // workQueue decides which records each plan covers. It contains no planning rules.
 type workQueue struct {
-	// last and lastTime are the state and the time of the previous plan, and missing holds the
-	// servers that were lost then.
+	// last is the catalog state of the previous plan, and lastTime is the time of that plan. The
+	// missing field holds the servers that were lost at that time.
 	last     *catalog.State
 	lastTime time.Time
 	missing  map[string]time.Time
@@ -49,12 +49,13 @@ func (q *workQueue) add(r catalog.Ref) { q.waiting[r] = struct{}{} }
 // addAt queues a record for the first plan at or after t.
 func (q *workQueue) addAt(r catalog.Ref, t time.Time) { q.times.Set(replanTimer{t, r}) }
 
-// advance records the inputs of a plan, so that the following call to next can compare with them.
+// advance saves the inputs of a plan, so that workQueue.next can later find out what has changed
+// since.
 func (q *workQueue) advance(st *catalog.State, now time.Time, seen Observation) {
 	q.last, q.lastTime, q.missing = st, now, seen.Lost
 }
 
-// next computes the records that the next plan covers and removes them from the waiting sets.
+// next returns the records that the next plan must cover, and removes them from the queue.
 func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) todo {
 	t := todoOf()
 	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]

@@ -8,7 +8,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// When the replica count is lowered to one, the most useful replica stays.
+// When the replica count is lowered to one, the planner prefers to keep the replica that is on the
+// primary, or on a server that is not drained.
 func TestLoweredReplicaCount(t *testing.T) {
 	for want, change := range map[string]func(fixture, *argonv1.Volume){
 		"a:in b:gone":   func(fixture, *argonv1.Volume) {},

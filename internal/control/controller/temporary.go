@@ -11,8 +11,8 @@ import (
 // This file removes the temporary snapshots and volumes that an API call leaves behind when its
 // daemon exits.
 
-// abandoned reports whether the daemon run that created a temporary record has ended. A server that
-// is only briefly unreachable keeps its records.
+// abandoned reports whether the daemon process that created a temporary record has exited. The
+// records of a server that is only briefly unreachable do not count as abandoned.
 func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 	if run == nil {
 		return false
@@ -45,8 +45,8 @@ func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
 		fmt.Sprintf("removing the incomplete volume: the daemon on server %s exited during the import", p.name(v.GetTemporaryFor().GetServerId())))}
 }
 
-// claimed reports whether an operator has used or protected a half-imported volume. Removing it is
-// then the operator's decision.
+// claimed reports whether an operator has used a half-imported volume or enabled its deletion
+// protection. Such a volume is not removed automatically.
 func (p *Planner) claimed(v *argonv1.Volume) bool {
 	for range p.st.MachinesOf(v.GetMeta().GetId()) {
 		return true

@@ -10,12 +10,13 @@ import (
 type todo struct {
 	// all means that every record is planned and the other fields are ignored.
 	all bool
-	// reset means that all earlier planning state is discarded. Records not listed here are in the
-	// backlog.
+	// reset means that all earlier planning state is discarded. The records that this todo does not
+	// list are queued in workQueue.backlog for later plans.
 	reset bool
 	// records holds the IDs by kind. A volume's status is listed under the volume.
 	records map[string]map[string]struct{}
-	// walked maps each server whose records were added to the state that they were read from.
+	// walked avoids adding a server's records twice. It maps a server's ID to the catalog state
+	// from which its records were last added.
 	walked map[string]*catalog.State
 }
 
@@ -51,7 +52,8 @@ func (t todo) add(kind, id string) {
 	t.records[kind][id] = struct{}{}
 }
 
-// changed adds the records that depend on a changed record, following its links in st.
+// changed adds to t the records that depend on the changed record r. It finds them through the
+// references in st.
 func (t todo) changed(st *catalog.State, r catalog.Ref) {
 	switch r.Kind {
 	case catalog.KindServer, catalog.KindLease:
@@ -121,7 +123,8 @@ func (t todo) checkpoint(st *catalog.State, id string) {
 	}
 }
 
-// volume adds a volume and its base, which is kept for as long as the volume needs it.
+// volume adds a volume to the set of records to plan. It also adds the volume's base, because a
+// base can be removed only when no volume needs it.
 func (t todo) volume(st *catalog.State, id string) {
 	v := st.Volumes.Get(id)
 	t.add(catalog.KindVolume, id)
@@ -131,8 +134,8 @@ func (t todo) volume(st *catalog.State, id string) {
 	for c := range st.CheckpointsWith(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())
 	}
-	// An image may be the base of too many volumes to replan it whenever one of them changes, so
-	// add the image only while it is being removed.
+	// Add the base image only while it is being removed. An image can be the base of so many
+	// volumes that replanning it whenever one of them changes would be too expensive.
 	if i := st.Images.Get(v.GetBase().GetImageId()); i.GetRemoving() {
 		t.add(catalog.KindImage, i.GetMeta().GetId())
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// volume has a volume's store plan its placement and snapshots, or finishes the volume's removal.
+// volume asks a volume's store to plan the volume's placement and snapshots, or finishes the
+// volume's removal.
 func (p *Planner) volume(v *argonv1.Volume) {
 	if p.volumeSettled(v) {
 		return
@@ -43,14 +44,15 @@ func (p *Planner) volume(v *argonv1.Volume) {
 	})
 }
 
-// volumeSettled reports whether a volume clearly needs no action. This fast path covers nearly all
-// volumes of a server that was just lost, and cloning and comparing them would take half of that
-// plan's time.
+// volumeSettled reports whether a volume clearly needs no action. It is a fast path that applies to
+// nearly all volumes of a server that was just lost. Without it, copying and comparing their
+// records would take half of the planning time after such a loss.
 func (p *Planner) volumeSettled(v *argonv1.Volume) bool {
 	return !v.GetRemoving() && v.GetTemporaryFor() == nil && len(v.GetSnapshots()) == 0 && p.driverOf(v).Settled(p.pass(), v) && !p.scrubDue(v)
 }
 
-// status clears the status that a primary reported for a volume that is no longer attached.
+// status deletes the status that a volume's primary reported, once the volume is no longer
+// attached.
 func (p *Planner) status(s *argonv1.VolumeStatus) {
 	volumeID := p.subject.ID
 	if v := p.st.Volumes.Get(volumeID); v.GetAttachment() == nil {

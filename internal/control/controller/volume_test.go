@@ -240,8 +240,8 @@ func TestNewReplicasHaveNewIDs(t *testing.T) {
 	}
 }
 
-// The leader never empties the in-sync set, and never changes a set that only the primary may
-// change.
+// The leader never empties a volume's in-sync set, and never changes that set at a time when only
+// the volume's primary is allowed to.
 func TestPlanKeepsTheInSyncSet(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers := []string{"a", "b", "c", "d", "e"}

@@ -91,9 +91,9 @@ func (m Rotator) reseal(ctx context.Context, c *argonv1.Cluster, secretID string
 	return err
 }
 
-// forgetSecretKey retires the former key once no secret is encrypted with it. No new value can be
-// encrypted with that key (catalog.Txn.SealedBy), but the view may not show the last such value
-// yet, so the secrets are read from the store.
+// forgetSecretKey retires the former key once no secret is encrypted with it. catalog.Txn.SealedBy
+// prevents new values from being encrypted with that key. The cached view might not show the last
+// such value yet, so forgetSecretKey reads the secrets directly from etcd.
 func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	all, err := m.Store.Secrets.List(ctx)
 	if err != nil {

@@ -65,10 +65,10 @@ func (c Candidate) potentialVoter(st *catalog.State) bool {
 	return own == nil || st.Servers.Len() <= small || role == argonv1.VoterRole_VOTER_ROLE_VOTER || role == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
-// mayLead reports whether this server may campaign. A server with an etcd replica may campaign even
-// if the records do not list it as a voter, because the records of a recovered cluster are out of
-// date until it has a leader. A confined server (one without the vote role) never may: it cannot
-// read the whole catalog, even if it still has old etcd data.
+// mayLead reports whether this server may run in the leader election. A server with a replica of
+// the catalog may run even if the records do not list it as a voter, because the records of a
+// recovered cluster are out of date until it has a leader. A confined server is never allowed to
+// run, because it cannot read the whole catalog, even if it still has old etcd data.
 func (c Candidate) mayLead(st *catalog.State) bool {
 	return !c.Member.Confined() && (c.potentialVoter(st) || c.Member.HasCatalogReplica())
 }

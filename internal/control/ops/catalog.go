@@ -42,9 +42,10 @@ func QuorumError(ctx context.Context, err error) error {
 		Suggest(Remedy(ActionShow, "cluster", ""), Remedy(ActionRecover, "cluster", ""))
 }
 
-// Update commits the transaction that plan builds, and calls plan again if the records in the
-// transaction have changed in the meantime. If the change depends on a record that plan only reads,
-// plan must also add that record to the transaction, so that a concurrent change to it is detected.
+// Update calls the plan function to build a transaction, and commits it. If the records in the
+// transaction have changed in the meantime, it calls the function again. The function must also add
+// to the transaction any record that it only reads but depends on, so that a concurrent change to
+// that record is detected.
 func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) error {
 	for range maxUpdateAttempts {
 		st, err := p.CurrentState(ctx)
@@ -77,8 +78,8 @@ func (p *Parts) UpdateAndRead(ctx context.Context, plan func(st *catalog.State, 
 	return p.CurrentState(ctx)
 }
 
-// Await waits until done returns true for a catalog state. The first state that it checks includes
-// the changes that this call has made.
+// Await waits until the done function returns true for a catalog state. The first state that it
+// checks includes the changes that the current API call has already made.
 func (p *Parts) Await(ctx context.Context, done func(*catalog.State) bool) (*catalog.State, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {

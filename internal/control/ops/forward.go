@@ -97,8 +97,8 @@ func ProxyStream[Req, Res any](ctx context.Context, stream Stream[Req, Res], fir
 	}
 }
 
-// GuestError returns the error for a failure to access a local guest. The what argument names the
-// part that was accessed.
+// GuestError returns the error for a failure to access a guest on this server. The argument named
+// "what" describes the part of the guest that was accessed.
 func (p *Parts) GuestError(m *argonv1.Machine, what string, err error) error {
 	name := m.GetMeta().GetName()
 	if errors.Is(err, fs.ErrNotExist) {

@@ -12,8 +12,9 @@ import (
 // server to keep all labels in memory.
 const MaxLabels = 32
 
-// SetLabels deletes the labels in remove from a record, then adds those in set. A label that is
-// set no longer counts as inherited, even if its value is unchanged.
+// SetLabels deletes from a record the labels whose keys are listed in the remove argument, and then
+// adds the labels in the set argument. An added label no longer counts as inherited, even if its
+// value is unchanged.
 func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []string) error {
 	if len(set)+len(remove) == 0 {
 		return nil

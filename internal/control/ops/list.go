@@ -27,8 +27,8 @@ type pageRequest interface {
 	GetPageToken() string
 }
 
-// Page returns one page of the items for which wanted returns true. The from function iterates over
-// the items starting at a key.
+// Page returns one page of the items that the wanted function accepts. The from function iterates
+// over the items, starting at a given key.
 func Page[T any](req pageRequest, from func(key string) iter.Seq2[string, T], wanted func(T) bool) (list []T, next string, err error) {
 	after, err := ReadToken(req.GetPageToken())
 	if err != nil {
@@ -93,7 +93,7 @@ func CreationKey(r interface {
 	return fmt.Sprintf("%020d/%s", r.GetCreated().AsTime().UnixNano(), id)
 }
 
-// HasLabels reports whether labels contains all wanted labels.
+// HasLabels reports whether the first map contains every label in the second.
 func HasLabels(labels, wanted map[string]string) bool {
 	for k, v := range wanted {
 		if got, ok := labels[k]; !ok || got != v {
@@ -103,7 +103,7 @@ func HasLabels(labels, wanted map[string]string) bool {
 	return true
 }
 
-// MatchesAny reports whether wanted contains value. An empty list matches every value.
+// MatchesAny reports whether the list contains the value. An empty list matches every value.
 func MatchesAny[E comparable](value E, wanted []E) bool {
 	return len(wanted) == 0 || slices.Contains(wanted, value)
 }

@@ -62,11 +62,12 @@ type Parts struct {
 	Peers     Peers
 	// RunID identifies this run of the daemon. The server's lease carries the same ID.
 	RunID string
-	// HasKeys reports whether an app has stored keys or queues.
+	// HasKeys reports whether an app has stored any keys or queues in the cluster services.
 	HasKeys func(ctx context.Context, appID string) (bool, error)
 	// Ledgers tracks the free capacity of the servers.
 	Ledgers *placement.Ledgers
-	// Lost returns the lost servers and the time at which this server noticed each loss.
+	// Lost returns the servers that are considered failed, each with the time at which this server
+	// noticed the failure.
 	Lost func() map[string]time.Time
 	// Secrets holds the secret encryption keys.
 	Secrets *secret.Keys
@@ -83,8 +84,8 @@ type Parts struct {
 type Disks interface {
 	// Inspect describes the storage at path, or returns an error if it cannot be used as a disk.
 	Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error)
-	// Add attaches the disk at path. The recorded argument lists this server's disks in the
-	// catalog.
+	// Add attaches the disk at path. The caller passes the disks that the catalog already lists for
+	// this server in the last argument.
 	Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error)
 }
 
@@ -124,8 +125,8 @@ type ImageStore interface {
 
 // Volumes attaches volumes on this server and inspects replicas.
 type Volumes interface {
-	// Connect attaches a volume on this server for a user. If the volume is in use, the error names
-	// what is using it.
+	// Connect attaches a volume on this server for direct access by an API client rather than by a
+	// workload. If the volume is in use, the error names what is using it.
 	Connect(ctx context.Context, volumeID string) (Connection, error)
 	// Inspect queries the state of a replica on any server.
 	Inspect(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) (ReplicaState, error)
@@ -140,7 +141,8 @@ type SnapshotView interface {
 	Close() error
 }
 
-// Connection is a volume that is attached on this server for a user.
+// Connection is a volume that is attached on this server for direct access by an API client rather
+// than by a workload.
 type Connection interface {
 	URI() string
 	// Device returns the volume's block device.
@@ -158,7 +160,7 @@ type ReplicaState struct {
 	Incarnation uint64
 	// Sealed is the highest epoch that the replica has seen.
 	Sealed uint64
-	// Complete is true if no copy to the replica is unfinished and no write to it has failed.
+	// Complete is true if the replica has no unfinished resync and no write to it has failed.
 	Complete bool
 }
 
@@ -188,7 +190,8 @@ type Instances interface {
 	// Exec runs a command in the instance's running container. It returns fs.ErrNotExist if none is
 	// running.
 	Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error)
-	// ForgetApp removes the keys of an app that has no instance left on any server.
+	// ForgetApp removes an app's keys from the key-value store of the cluster services. The app
+	// must have no instance left on any server.
 	ForgetApp(ctx context.Context, appID string) error
 }
 

@@ -6,7 +6,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Peers forwards operations to other servers, where [IsForwarded] reports true for them.
+// Peers forwards operations to other servers. On the receiving server, [IsForwarded] reports true
+// for such an operation.
 type Peers interface {
 	Machines(serverID string) (MachinePeer, error)
 	Apps(serverID string) (AppPeer, error)

@@ -62,8 +62,8 @@ func NamesOf(volumes []*argonv1.Volume) []string {
 	return names
 }
 
-// IsConnected reports whether the volume is attached on a live server for a user rather than for a
-// machine.
+// IsConnected reports whether the volume is attached on a live server for direct access by an API
+// client rather than by a machine.
 func IsConnected(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
 	return a.GetConnected() && placement.Alive(st, a.GetServerId())

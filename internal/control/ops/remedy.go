@@ -16,7 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// The actions of remedies. See error.proto for their meanings.
+// These are the actions that a remedy (the suggested fix attached to an error) can recommend. See
+// error.proto for their meanings.
 const (
 	ActionList                 = argonv1.RemedyAction_REMEDY_ACTION_LIST
 	ActionListSnapshots        = argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS
@@ -76,8 +77,8 @@ func RemedyWith(action argonv1.RemedyAction, kind, name, argument string) *argon
 	return &argonv1.Remedy{Action: action, Kind: kind, Name: name, Argument: argument}
 }
 
-// Suggest returns a copy of e with the remedies appended. Messages never name CLI commands: the
-// CLI derives them from the remedies.
+// Suggest returns a copy of e with the remedies (suggested fixes) appended. Error messages never
+// name CLI commands, because the CLI derives the commands from the remedies.
 func (e *Error) Suggest(remedies ...*argonv1.Remedy) *Error {
 	suggested := *e
 	suggested.Detail = proto.CloneOf(e.Detail)
@@ -85,7 +86,7 @@ func (e *Error) Suggest(remedies ...*argonv1.Remedy) *Error {
 	return &suggested
 }
 
-// remedyError carries remedies for an error that has no reason code yet.
+// remedyError attaches remedies (suggested fixes) to an error that has no reason code yet.
 type remedyError struct {
 	error
 	remedies []*argonv1.Remedy
@@ -98,8 +99,8 @@ func WithRemedies(err error, remedies ...*argonv1.Remedy) error {
 	return &remedyError{err, remedies}
 }
 
-// RemediesOf returns the remedies that are attached to err or to an error that err wraps. If
-// there are none, it returns the remedies for err's cause.
+// RemediesOf returns the remedies (suggested fixes) that are attached to err or to an error that
+// err wraps. If there are none, it returns the default remedies for err's cause.
 func RemediesOf(err error) []*argonv1.Remedy {
 	if coded := (*Error)(nil); errors.As(err, &coded) {
 		return slices.Clone(coded.Detail.GetRemedies())
@@ -110,7 +111,8 @@ func RemediesOf(err error) []*argonv1.Remedy {
 	return remediesForCause(err)
 }
 
-// remediesForCause returns the remedies that apply to an error regardless of where it arose.
+// remediesForCause returns the default remedies (suggested fixes) for an error, which apply
+// regardless of the operation that failed.
 func remediesForCause(err error) []*argonv1.Remedy {
 	var destination *fetch.NotAllowedError
 	switch {

@@ -30,8 +30,9 @@ var adviceSources = []string{
 	"machineops/verbs.go", "serverops/disk_add.go", "supportops/bundle.go",
 }
 
-// TestErrorsNameNoCommand rejects a CLI command in any string of the operations and their handlers.
-// In adviceSources, it checks only the arguments of error constructors.
+// TestErrorsNameNoCommand checks that no string in the operations and their handlers names a CLI
+// command. Files listed in adviceSources may name commands in advice, so there it checks only the
+// arguments of error constructors.
 func TestErrorsNameNoCommand(t *testing.T) {
 	command := regexp.MustCompile(`\bargon [a-z%]`)
 	constructors := []string{"Errorf", "Invalidf", "New", "NewError", "WithMessage"}

@@ -37,8 +37,8 @@ type removalRequest interface {
 	GetAcceptedLosses() []string
 }
 
-// CheckLosses returns an error if a removal would destroy any of the objects in losses without the
-// caller's confirmation.
+// CheckLosses returns an error if a removal would destroy additional objects, listed in losses, and
+// the caller has not confirmed that.
 func CheckLosses(subject Resource, req removalRequest, losses []string) error {
 	unaccepted := func(loss string) bool { return !slices.Contains(req.GetAcceptedLosses(), loss) }
 	if req.GetAcceptLoss() || !slices.ContainsFunc(losses, unaccepted) {

@@ -41,17 +41,19 @@ func CallerScope(ctx context.Context, st *catalog.State) Scope {
 
 func (s Scope) Confined() bool { return s.ConfinedTo != "" }
 
-// HasMachine reports whether the machine is placed on the server or is migrating to it.
+// HasMachine reports whether the caller may see the machine. A confined server may see only the
+// machines that are placed on it or are migrating to it.
 func (s Scope) HasMachine(m *argonv1.Machine) bool {
 	a := m.GetAssignment()
 	return !s.Confined() || a.GetServerId() == s.ConfinedTo || a.GetMigration().GetToServerId() == s.ConfinedTo
 }
 
-// HasVolume reports whether the server has the volume attached or stores a replica of it.
+// HasVolume reports whether the caller may see the volume. A confined server may see only the
+// volumes that it has attached or stores a replica of.
 func (s Scope) HasVolume(v *argonv1.Volume) bool { return !s.Confined() || IsVolumeOn(v, s.ConfinedTo) }
 
-// hasImage reports whether the server is assigned a copy of the image, or needs the image for a
-// container.
+// hasImage reports whether the caller may see the image. A confined server may see an image only if
+// it is assigned a copy of the image or needs the image for a container.
 func (s Scope) hasImage(i *argonv1.Image) bool {
 	if !s.Confined() || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == s.ConfinedTo }) {
 		return true

@@ -9,7 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file implements watches, which send a view again whenever it changes.
+// This file implements watches, which send the state of an object to the caller whenever it
+// changes.
 
 const (
 	// watchThrottle is the minimum interval between two evaluations of a watch.
@@ -19,8 +20,8 @@ const (
 	quorumCheckInterval = 5 * time.Second
 )
 
-// Watch sends the view that show returns, and sends it again whenever it changes. It returns any
-// error from show or send.
+// Watch calls the show callback to build a response, sends the response, and sends a new one
+// whenever the result changes. It returns any error from either callback.
 func Watch[V proto.Message](ctx context.Context, p *Parts, show func(*catalog.State) (V, error), send func(V) error) error {
 	st, err := p.CurrentState(ctx)
 	if err != nil {

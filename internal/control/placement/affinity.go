@@ -8,12 +8,14 @@ import (
 // servers, or be placed together.
 type affinityGroup struct {
 	spread
-	// on counts the group's workloads on each server, by candidate index.
+	// on holds the number of the group's workloads on each server, indexed like the ledger's list
+	// of servers.
 	on []int32
 }
 
-// antiAffinityKey and affinityKey return the group key for an anti-affinity or affinity name from a
-// machine's spec. The only other kind of group key is an app ID, which has no prefix.
+// antiAffinityKey and affinityKey return the key of the anti-affinity or affinity group that a
+// machine's spec names. They add a prefix, which distinguishes these keys from the only other kind
+// of group key, an app ID.
 func antiAffinityKey(word string) string { return prefixed("anti-affinity/", word) }
 func affinityKey(word string) string     { return prefixed("affinity/", word) }
 
@@ -75,8 +77,9 @@ func (l *Ledger) without(t *chooser) (back func()) {
 	return func() { count(1) }
 }
 
-// RanksWorse reports whether a workload would be worse placed on the server with ID there than on
-// the server with ID here, judging only by anti-affinity, affinity and external bridges.
+// RanksWorse reports whether the first server is a worse place for a workload than the second. It
+// compares only anti-affinity, affinity, and whether the servers have the bridges through which the
+// workload is reached.
 func (l *Ledger) RanksWorse(d Demand, there, here string) bool {
 	_ = l.candidates()
 	d.Volumes = nil

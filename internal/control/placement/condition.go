@@ -19,8 +19,8 @@ type condition struct {
 	none error
 }
 
-// conditions returns the conditions that a server must meet for a demand. If the demand is
-// restricted to a single server, only is that server's ID; otherwise it is empty.
+// conditions returns the conditions that a server must meet to run the workload. If the workload is
+// restricted to a single server, the second result is that server's ID; otherwise it is empty.
 func (d *Demand) conditions(st *catalog.State) (must []condition, only string, err error) {
 	add := func(none error, holds func(s *argonv1.Server) bool) {
 		must = append(must, condition{func(c *candidate) bool { return holds(c.server) }, none})
@@ -79,16 +79,18 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	return must, only, nil
 }
 
-// refusal is the cache key for a rejected demand that specifies only resources and the kind of
-// workload. If one such demand does not fit, the next identical one does not fit either.
+// refusal is the key under which a failed placement is cached. It covers demands that specify only
+// resources and the kind of workload: if one such demand does not fit, the next identical one does
+// not fit either.
 type refusal struct {
 	Need
 	app, networks, kvm bool
 	level              argonv1.CpuLevel
 }
 
-// refusalKey returns the refusal key of a demand. ok is false if the demand has other constraints
-// and cannot be cached.
+// refusalKey returns the key under which a failure to place this demand is cached. ok is false if
+// the demand has constraints other than resources and the kind of workload, and so cannot be
+// cached.
 func (d *Demand) refusalKey(only string, must []condition) (r refusal, ok bool) {
 	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.Level}
 	conditions := 0

@@ -46,13 +46,13 @@ type Demand struct {
 	// labels. Empty values match any server.
 	Zone   string
 	Labels map[string]string
-	// On is the only acceptable server, and First is the preferred server if it has capacity.
-	// Either may be empty.
+	// The On field, if set, is the only acceptable server. The First field, if set, is the
+	// preferred server, provided that it has capacity.
 	On, First string
 	// Not lists excluded servers, such as those that would violate anti-affinity.
 	Not []string
-	// At is the server that the workload is currently assigned to. Held is the capacity reserved
-	// for it there, which counts as free.
+	// The At field is the server that the workload is currently assigned to. The Held field is the
+	// capacity reserved for the workload on that server, which counts as free for this placement.
 	At   string
 	Held Need
 }
@@ -139,10 +139,12 @@ func (t *chooser) best(of []candidate, must []condition) (best *candidate) {
 type chooser struct {
 	*Demand
 	overcommit uint32
-	// memory is the memory that the workload needs on an emulating server and on a KVM server.
+	// memory holds the memory that the workload needs on a server without KVM (index 0) and on a
+	// server with KVM (index 1).
 	memory [2]uint64
-	// These fields hold candidate indexes: at for the workload's current server, near for servers
-	// with in-sync replicas of its volumes, and not for excluded servers.
+	// These fields identify servers by their index in the ledger. The at field is the workload's
+	// current server, the near field lists the servers with in-sync replicas of its volumes, and
+	// the not field lists the excluded servers.
 	at   int
 	near []nearby
 	not  []int
@@ -205,13 +207,13 @@ type rank struct {
 	// lacks is the number of the workload's external bridges that the server does not have.
 	lacks int
 	// crowding measures how many members of the anti-affinity group are in or near the server's
-	// zone, and beside counts the members on the server itself.
+	// zone. The beside field counts the members on the server itself.
 	crowding uint64
 	beside   int32
 	// colocated counts the members of the affinity group on the server.
 	colocated int32
-	// near is the size in bytes of the workload's volumes on the server, and load is the server's
-	// resulting utilization.
+	// The near field is the total size in bytes of the workload's volumes that are stored on the
+	// server. The load field is the server's utilization with the workload on it.
 	near uint64
 	load float64
 }
@@ -264,8 +266,9 @@ func (t *chooser) load(c *candidate) float64 {
 	return max(c.ram+memory*c.perByte, c.running+cpus*c.perCPU)
 }
 
-// unplaceableError explains why no server can run a workload. It reports the first condition that
-// none of the remaining servers meets, or else the shortfall in capacity.
+// unplaceableError explains why no server can run a workload. It filters the servers by each
+// condition in turn and reports the first condition that leaves none. If some servers meet all
+// conditions, it reports the shortfall in capacity.
 func (t *chooser) unplaceableError(all []candidate, must []condition) error {
 	var left []*candidate
 	for i := range all {

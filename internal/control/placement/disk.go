@@ -14,8 +14,8 @@ import (
 // This file chooses among the disks of one server. The leader chooses the server, and the server
 // chooses the disk (docs/decisions/0061).
 
-// hasFreeSpace reports whether a disk has need bytes free beyond its reserve. A disk without usage
-// data is assumed to be new.
+// hasFreeSpace reports whether a disk has the given number of bytes free in addition to its
+// reserve. A disk without usage data is assumed to be new.
 func hasFreeSpace(u *argonv1.DiskUsage, need uint64) bool {
 	return u == nil || saturatingSub(u.GetFreeBytes(), Reserve(u.GetTotalBytes())) >= need
 }
@@ -88,7 +88,7 @@ func (d *Disks) load(name string, v *argonv1.Volume) float64 {
 	return fill(u, 0) + float64(d.provisioned[name]+v.GetSizeBytes())/float64(max(1, u.GetTotalBytes())) + float64(u.GetBusyPercent())/400
 }
 
-// fill returns the fraction of a disk that would be in use after adding more bytes.
+// fill returns the fraction of a disk that would be in use after adding the given number of bytes.
 func fill(u *argonv1.DiskUsage, more uint64) float64 {
 	return float64(saturatingSub(u.GetTotalBytes(), u.GetFreeBytes())+more) / float64(max(1, u.GetTotalBytes()))
 }
@@ -104,10 +104,10 @@ type DiskMove struct {
 	To      string
 }
 
-// NextDiskMove returns the move that best balances a server's disks. Its Volume is nil if the disks
-// cannot be balanced further. The target disk always stays emptier than the source was, so replicas
-// never move back. known is false while a replica on the server is in transition or has no usage
-// data.
+// NextDiskMove returns the replica move that best balances a server's disks. The move's Volume is
+// nil if the disks cannot be balanced further. The target disk always stays emptier than the source
+// was, so replicas never move back. The boolean result is false if no decision is possible yet,
+// because a replica on the server is in transition or has no usage data.
 func NextDiskMove(st *catalog.State, serverID string) (best DiskMove, known bool) {
 	s, usage := st.Servers.Get(serverID), st.Usage.Get(serverID)
 	var gain float64

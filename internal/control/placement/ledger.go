@@ -23,12 +23,13 @@ type Ledger struct {
 	// all lists the servers in ID order. It is nil until first use.
 	all   []candidate
 	zones *zones
-	// touched holds the servers whose capacity must be recomputed. put holds the servers that were
-	// changed through the ledger since NewLedger or the last Follow.
+	// The touched field holds the servers whose capacity must be recomputed. The put field holds
+	// the servers that were changed through the ledger since NewLedger or the last call to Follow.
 	touched, put map[string]part
 	// groups caches the affinity and anti-affinity groups by key.
 	groups map[string]*affinityGroup
-	// refused caches the demands that fit nowhere, until capacity is freed.
+	// refused caches the placement errors of demands that fit on no server. It is valid until
+	// capacity is freed.
 	refused map[refusal]error
 }
 
@@ -48,9 +49,10 @@ func NewLedger(st *catalog.State) *Ledger {
 // State returns the ledger's state, including the changes made through the ledger.
 func (l *Ledger) State() *catalog.State { return l.st }
 
-// Follow switches the ledger to a newer state, discarding the changes made through the ledger since
-// the previous Follow. changed yields the IDs of the servers whose own record, or whose machines,
-// replicas or images, differ between the previous state and the new one.
+// Follow switches the ledger to a newer catalog state, and discards the changes made through the
+// ledger since the previous call. The iterator must yield the ID of every server that differs
+// between the previous state and the new one, either in its own record or in its machines, replicas
+// or images.
 func (l *Ledger) Follow(st *catalog.State, changed iter.Seq[string]) {
 	l.st = st
 	for id := range changed {
@@ -72,8 +74,8 @@ func (l *Ledger) Fork() *Ledger {
 	return fork
 }
 
-// ForkTo returns a fork for a similar state, reusing the servers' computed capacity. The fork may
-// be used by another goroutine.
+// ForkTo is like Fork, but the copy uses st, which must be similar to the ledger's state because
+// the servers' computed capacity is reused. The copy may be used by another goroutine.
 func (l *Ledger) ForkTo(st *catalog.State) *Ledger {
 	return &Ledger{
 		st: st.Clone(), all: slices.Clone(l.all), zones: l.zones.clone(),
@@ -158,7 +160,8 @@ func (l *Ledger) touchImage(i *argonv1.Image) {
 // cost.
 type candidate struct {
 	server *argonv1.Server
-	// runs and keeps are true if the server accepts workloads and replicas, respectively.
+	// The runs field is true if the server accepts workloads, and the keeps field is true if it
+	// accepts replicas.
 	runs, keeps         bool
 	kvm, networks, apps bool
 	// place is the candidate's index in Ledger.all, and zone is its zone's number.
@@ -168,12 +171,13 @@ type candidate struct {
 	memory, disk uint64
 	// incoming is the data still to be copied to the server's disks, in bytes.
 	incoming uint64
-	// perCPU and perByte are the fractions of the server that one overcommitted CPU and one byte of
-	// memory represent.
+	// perCPU is the fraction of the server's CPU capacity, including overcommit, that one vCPU
+	// takes. perByte is the fraction of its memory that one byte takes.
 	perCPU, perByte float64
-	// running and ram are the allocated fractions of the server's CPUs and memory. full is the
-	// fraction of its disk space that is used or about to be. promised is the fraction that would
-	// be used if all replicas grew to their full size. Each may exceed 1.
+	// These fields are fractions of the server's capacity, and each may exceed 1. The running field
+	// is the allocated CPUs, and ram is the allocated memory. The full field is the disk space that
+	// is used or about to be. The promised field is the disk space that would be used if all
+	// replicas grew to their full size.
 	running, ram, full, promised float64
 }
 

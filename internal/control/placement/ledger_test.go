@@ -92,7 +92,8 @@ func BenchmarkPlace(b *testing.B) {
 	}
 }
 
-// Incrementally computed zone crowding matches record.Crowding.
+// The incrementally computed crowding score, which measures how many members of a group share a
+// zone, matches the result of record.Crowding.
 func TestCrowding(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		zone := rapid.SampledFrom([]string{"", "a", "b", "a/1", "a/2", "b/1", "a/1/x", "a/1/y", "a/1/x/2/3", "a/1/x/2/4"})

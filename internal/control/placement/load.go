@@ -11,7 +11,7 @@ import (
 // that all vCPUs are allocated.
 type Load struct {
 	Server *argonv1.Server
-	// Runs and Keeps are true if the server accepts workloads and replicas, respectively.
+	// Runs is true if the server accepts workloads, and Keeps is true if it accepts replicas.
 	Runs, Keeps  bool
 	CPUs, Memory float64
 	// Busy is the recent utilization of the server's CPUs.
@@ -65,9 +65,10 @@ func LinkSpeed(st *catalog.State, serverID string) float64 {
 	return float64(cmp.Or(st.Usage.Get(serverID).GetLinkBytesPerSecond(), defaultLinkSpeed))
 }
 
-// Exclude makes servers ineligible for placement until lift is called. places holds their indexes
-// in the result of Loads. The ledger must not be modified in between. Exclude is meant for whole
-// zones, where listing each server in a Demand would cost more than the placement itself.
+// Exclude makes servers ineligible for placement until the returned function is called. The servers
+// are given by their indexes in the result of Loads. The ledger must not be modified while they are
+// excluded. Exclude is meant for whole zones, where listing each server in a Demand would cost more
+// than the placement itself.
 func (l *Ledger) Exclude(places []int) (lift func()) {
 	all, were := l.candidates(), make([][2]bool, len(places))
 	for n, i := range places {

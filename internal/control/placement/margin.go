@@ -5,19 +5,20 @@ import (
 	"slices"
 )
 
-// Margin proves, without simulating placement, that there is capacity for the workloads of lost
-// servers. Simulating the loss of every pair of a hundred servers would take minutes.
+// Margin proves, without simulating placement, that the remaining servers have capacity for the
+// workloads of failed servers. It exists because simulating the failure of every pair of a hundred
+// servers would take minutes.
 //
-// A workload fails to fit only if, on every eligible server, other displaced workloads have first
-// consumed so much memory or so many CPUs that too little is left. If all displaced workloads
-// together are too small to do that, the workload fits regardless of the placement order.
+// A displaced workload fails to fit only if, on every eligible server, other displaced workloads
+// have first consumed so much memory or so many CPUs that too little is left. If all displaced
+// workloads together are too small to do that, the workload fits regardless of the placement order.
 type Margin struct {
 	ledger *Ledger
 	// kinds holds one representative demand per equivalence class. Demands are equivalent if the
 	// same servers satisfy them.
 	kinds map[kindOfDemand]Demand
-	// cpus and memory are the resources that each server's workloads would need elsewhere, by
-	// candidate index.
+	// cpus and memory hold, for each server, the resources that its workloads would need on other
+	// servers if it failed. They are indexed like the ledger's list of servers.
 	cpus, memory []float64
 }
 
@@ -32,7 +33,8 @@ func (l *Ledger) Margin() *Margin {
 	return &Margin{ledger: l, kinds: map[kindOfDemand]Demand{}, cpus: make([]float64, n), memory: make([]float64, n)}
 }
 
-// Add counts a workload that needs another server if its own is lost.
+// Add includes a workload that would have to restart on another server if its current server
+// failed.
 func (m *Margin) Add(d Demand) {
 	must, only, _ := d.conditions(m.ledger.st) // Covers handles the error
 	kind := kindOfDemand{Need: d.Need, only: only}
@@ -88,10 +90,11 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			return false
 		}
 		t := &chooser{Demand: &d, memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes}, at: -1}
-		// For each server, compute the fraction of the displaced CPUs or of the displaced memory,
-		// whichever is smaller, that other workloads would have to consume to leave no room for
-		// this demand. They can consume at most all of each resource, a total of 2, so the demand
-		// is certain to fit if the fractions add up to more than 2.
+		// Check that the other displaced workloads cannot crowd this one out of every server. For
+		// each server, compute what it would take to leave no room there: a fraction of all
+		// displaced CPUs or of all displaced memory, whichever fraction is smaller. The other
+		// workloads have at most all the CPUs plus all the memory to spend, a total of 2. The
+		// demand is therefore certain to fit if the fractions add up to more than 2.
 		_, parts := sums(func(i int) float64 {
 			c := &m.ledger.all[i]
 			if !t.fits(c, must) {

@@ -82,8 +82,9 @@ func freeStorage(s *argonv1.Server, coming uint64) uint64 {
 	return saturatingSub(disk, Reserve(disk), s.GetUsed().GetDiskBytes(), coming)
 }
 
-// saturatingSub subtracts parts from have, stopping at zero. Allocations can exceed capacity after
-// a server returns with fewer resources.
+// saturatingSub subtracts the remaining arguments from the first, stopping at zero. The result
+// could otherwise underflow, because allocations can exceed capacity after a server comes back with
+// fewer resources.
 func saturatingSub[T uint32 | uint64](have T, parts ...T) T {
 	for _, p := range parts {
 		have -= min(have, p)
@@ -102,8 +103,8 @@ func CanStoreData(st *catalog.State, serverID string) bool {
 	return Alive(st, serverID) && record.AcceptsData(st.Servers.Get(serverID))
 }
 
-// byName orders candidates by name and then by ID. Names are unique in the catalog, but not in
-// every slice that a test or caller may build.
+// byName orders servers by name and then by ID. The ID breaks ties: names are unique in the
+// catalog, but a test or another caller may build a slice with duplicates.
 func byName(a, b *candidate) int {
 	return cmp.Or(cmp.Compare(a.name(), b.name()), cmp.Compare(a.id(), b.id()))
 }

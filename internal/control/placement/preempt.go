@@ -9,9 +9,9 @@ import (
 )
 
 // Preempt finds a server on which an unschedulable workload would fit if other machines were
-// stopped, and returns that server and those machines. It prefers victims of the lowest priority,
-// and then the least memory. mayStop reports whether a machine may be preempted. If others is
-// empty, there is no such server.
+// stopped, and returns that server and those machines. It prefers victims with the lowest priority,
+// and then those with the least memory. mayStop reports whether a machine may be preempted. If the
+// returned list is empty, there is no such server.
 //
 // The cost is linear in the number of machines on suitable servers.
 func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverID string, others []*argonv1.Machine) {

@@ -27,15 +27,16 @@ type Replicas struct {
 	// SizeBytes is the volume's size. A replica's layers are sparse files of that size, which not
 	// every file system supports.
 	SizeBytes uint64
-	// Near lists the servers that have the replica's base, which are preferred. Coming lists the
-	// servers that are receiving the base, which are preferred next.
+	// Near lists the servers that already have the replica's base; they are the first choice.
+	// Coming lists the servers that are still receiving the base; they are the second choice.
 	Near, Coming []string
 	// OnlyNear restricts placement to the servers in Near.
 	OnlyNear bool
-	// Stay lists the servers whose replicas of the volume will remain. Their zones are avoided.
+	// Stay lists the servers that have a replica of the volume and will keep it. New replicas avoid
+	// the zones of these servers.
 	Stay []string
-	// Never lists other servers that must not get a replica, such as those that are about to delete
-	// theirs.
+	// Never lists additional servers that must not get a replica, such as a server that is about to
+	// delete its replica of the volume.
 	Never []string
 	// Storage constrains the servers and disks for the replicas. OnlyMain restricts the replicas to
 	// the main disk. Image means that the request is for image copies, which are stored on the main
@@ -62,7 +63,8 @@ func AdditionalReplicas(st *catalog.State, v *argonv1.Volume, count int) Replica
 	return want
 }
 
-// ReplacementReplica returns a request for a replica that replaces the one on the server from.
+// ReplacementReplica returns a request for a replica that replaces the volume's replica on the
+// given server.
 func ReplacementReplica(st *catalog.State, v *argonv1.Volume, from string) Replicas {
 	want := AdditionalReplicas(st, v, 1)
 	want.Never = record.ReplicaServers(v)
@@ -120,7 +122,8 @@ const (
 type replicaChooser struct {
 	*Replicas
 	st *catalog.State
-	// relations holds each server's relation to the volume, by candidate index.
+	// relations holds flags that describe each server's relation to the volume, indexed like the
+	// ledger's list of servers.
 	relations []relation
 	taken     spread
 }
@@ -151,9 +154,9 @@ func (p *replicaChooser) fits(c *candidate, i int) bool {
 		CanHold(c.server, p.SizeBytes) && record.MayHold(c.server, p.Storage) && p.hasDisk(c)
 }
 
-// hasDisk reports whether the server has a suitable disk with enough space. Incoming data counts
-// against every disk, because the server may not have chosen one yet. A rebuild therefore waits
-// instead of filling a disk.
+// hasDisk reports whether the server has a suitable disk with enough space. Data that is still to
+// be copied to the server counts against each of its disks, because the server may not have chosen
+// a disk for that data yet. A replica rebuild therefore waits rather than risk filling a disk.
 func (p *replicaChooser) hasDisk(c *candidate) bool {
 	return record.AnyDisk(c.server, func(d *argonv1.Disk) bool {
 		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasFreeSpace(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.incoming+p.minFreeBytes()))
@@ -196,9 +199,9 @@ func (p *replicaChooser) best(all []candidate) int {
 	return best
 }
 
-// crowdedBy is how far a server's provisioned disk fraction may exceed the lowest one before the
-// server counts as crowded. Placement prefers an uncrowded server even if the volume's base must be
-// copied there.
+// crowdedBy is the threshold above which a server counts as crowded: its provisioned fraction of
+// disk space exceeds that of the least provisioned server by more than crowdedBy. Placement prefers
+// an uncrowded server even if the volume's base must be copied there.
 const crowdedBy = 0.1
 
 // baseDistance ranks a server by whether it has the replica's base, is receiving it, or lacks it.

@@ -16,15 +16,17 @@ import (
 type ShutdownRisk struct {
 	// Text describes the risk in one line.
 	Text string
-	// Temporary reports whether the cluster removes the risk automatically while the server is drained.
+	// Temporary is true if the cluster eliminates the risk automatically during a drain of the
+	// server.
 	Temporary bool
 	// Data reports whether the risk concerns a volume or an image rather than quorum.
 	Data bool
 }
 
-// ShutdownRisks lists what would become unavailable if a server were switched off now: quorum, volumes
-// and images. Other drained servers do not count as available, because they may be switched off at any
-// time. Workloads and local volumes are not considered. The state may be the server's own part of the catalog.
+// ShutdownRisks lists what would become unavailable if a server were switched off now: quorum,
+// volumes and images. Other drained servers do not count as available, because they may be switched
+// off at any time. Workloads and local volumes are not considered. st need not be the whole
+// catalog: the records that concern the server are enough.
 func ShutdownRisks(st *catalog.State, serverID string) []ShutdownRisk {
 	if !Alive(st, serverID) {
 		return nil
@@ -66,14 +68,16 @@ func (c shutdownCheck) quorum() []ShutdownRisk {
 	case c.losesQuorum(catalogVoters):
 		return []ShutdownRisk{{Text: "quorum depends on this server, and all workloads stop without quorum: " + c.quorumAdvice(catalogVoters)}}
 	case c.losesQuorum(appVoters):
-		// The app etcd's membership is updated to match the catalog etcd's.
+		// This risk is temporary, because the membership of the etcd that stores app data is
+		// updated to match that of the catalog's etcd.
 		return []ShutdownRisk{{Text: "the quorum of the app etcd depends on this server until its membership is updated", Temporary: true}}
 	}
 	return nil
 }
 
-// voteCanMove reports whether the leader will replace a drained voter (see planVoters in package
-// membership), or is already doing so. An even number of voters means that a change is in progress.
+// voteCanMove reports whether the leader will replace the drained voter with another server (see
+// planVoters in package membership), or is already doing so. An even number of voters means that
+// such a change is in progress.
 func (c shutdownCheck) voteCanMove(voters []string) bool {
 	if slices.ContainsFunc(voters, func(id string) bool { return !Alive(c.st, id) }) {
 		return false
@@ -152,7 +156,8 @@ func (c shutdownCheck) image(i *argonv1.Image) []ShutdownRisk {
 	return []ShutdownRisk{{Text: text, Temporary: fetching, Data: true}}
 }
 
-// VoterIDs returns the IDs of the servers that vote in the catalog etcd and in the app etcd.
+// VoterIDs returns the IDs of the voting members of two etcd clusters: the one that stores the
+// catalog, and the one that stores app data.
 func VoterIDs(st *catalog.State) (catalogVoters, appVoters []string) {
 	for _, s := range st.Voters() {
 		catalogVoters = append(catalogVoters, s.GetMeta().GetId())

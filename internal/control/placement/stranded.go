@@ -30,12 +30,13 @@ func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume
 	return slices.DeleteFunc(here, trial.move)
 }
 
-// moveSimulation simulates replica moves, completing each one before it starts the next. Incoming
-// data would otherwise count against each of a server's disks, so two disks with space for half the
-// data each would both appear full.
+// moveSimulation simulates replica moves, completing each one before it starts the next. The data
+// of an unfinished move would count against every disk of the target server, so two disks that each
+// had space for half the data would both appear full.
 type moveSimulation struct {
 	*Ledger
-	// cloned holds the servers whose record and usage have been cloned, and may be modified.
+	// cloned is the set of servers whose record and usage data have been copied, so that the
+	// simulation can modify them safely.
 	cloned map[string]bool
 }
 

@@ -83,14 +83,16 @@ type Ledgers struct {
 	last   *catalog.State
 }
 
-// NewLedgers returns a Ledgers that follows the view. The caller must close it.
+// NewLedgers returns a Ledgers that stays up to date with the given cached view of the catalog. The
+// caller must close it.
 func NewLedgers(view *catalog.View) *Ledgers { return &Ledgers{feed: view.Feed()} }
 
 // Close stops following the view.
 func (l *Ledgers) Close() { l.feed.Close() }
 
-// Of returns a ledger that starts from st, which is a state of the view or derived from one. The
-// servers' free capacity reflects the view's current state.
+// Of returns a ledger that starts from st. st must come from the catalog view that was passed to
+// NewLedgers, or be derived from such a state. The servers' free capacity reflects the view's
+// latest state, which may be newer than st.
 func (l *Ledgers) Of(st *catalog.State) *Ledger {
 	l.mu.Lock()
 	defer l.mu.Unlock()

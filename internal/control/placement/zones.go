@@ -13,7 +13,8 @@ import (
 // zone.
 type zones struct {
 	numbers map[string]int32
-	// within lists the zones that contain each zone, from the outermost to the zone itself.
+	// within lists, for each zone, the zones that contain it, from the outermost one down to the
+	// zone itself.
 	within [][]int32
 }
 
@@ -42,8 +43,8 @@ func (z *zones) clone() *zones {
 // spread counts, per zone, the members of a set that should be spread across zones.
 type spread struct {
 	zones *zones
-	// total counts the members in each zone including its subzones, and direct those in the zone
-	// itself.
+	// The total field counts the members in each zone, including its subzones. The direct field
+	// counts only the members in the zone itself.
 	total, direct []int32
 }
 

@@ -57,8 +57,9 @@ func (w *walk) noSharedNetwork(to *argonv1.Machine) bool {
 	return w.stop("%s and %s share no network", from, name)
 }
 
-// egress traces the packet out of the sender's first interface that is not isolated. to is the
-// destination server, or nil if the destination is not a server.
+// egress traces the packet out of the sender's first interface that is not isolated. The arguments
+// are the sender's server and the destination server. The latter is nil if the destination is not a
+// server.
 func (w *walk) egress(on, to *argonv1.Server) bool {
 	places := w.attachments(w.From)
 	for _, p := range places {
@@ -112,7 +113,8 @@ func (w *walk) route() Route {
 	return *w.cachedRoute
 }
 
-// masquerade traces the packet out of the server with one of the server's addresses as its source.
+// masquerade traces the packet through source NAT, so that it leaves the server with one of the
+// server's addresses as its source.
 func (w *walk) masquerade(on *argonv1.Server, by Route) bool {
 	name := on.GetMeta().GetName()
 	switch w.source = by.Source; {

@@ -127,8 +127,8 @@ func (w *walk) server(id string) string {
 	return cmp.Or(w.st.Servers.Get(id).GetMeta().GetName(), id)
 }
 
-// attachment is a machine's connection to a network: its server's view of the network, and the
-// machine's interface.
+// attachment is a machine's connection to a network. It holds the machine's interface and the
+// network's configuration on the machine's server.
 type attachment struct {
 	layout.Network
 	own    layout.Member

@@ -12,8 +12,9 @@ import (
 
 // This file traces packets to destinations in the sender's own network.
 
-// within traces the packet if its target is in the network of attachment p. found reports whether
-// the target is in that network, and continues reports whether the packet is not dropped.
+// within traces the packet if its destination is in the sender's network, given by p. The first
+// result reports whether the destination is in that network. The second is false if the packet is
+// dropped.
 func (w *walk) within(p attachment) (found, continues bool) {
 	a, to := w.To.Address, w.To.Machine
 	if a.IsValid() {

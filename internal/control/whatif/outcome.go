@@ -20,8 +20,8 @@ type Outcome struct {
 	Degraded, Unavailable []*argonv1.Volume
 	// Memory and Disk are the allocated fractions of all servers' capacity.
 	Memory, Disk float64
-	// Score measures the imbalance between servers (balance.Score). Moves lists the rebalancing
-	// moves, up to maxMoves, and BalancedScore is the score after them.
+	// Score measures the imbalance between servers (balance.Score). Moves lists up to maxMoves
+	// moves that would rebalance the cluster, and BalancedScore is the imbalance after those moves.
 	Score, BalancedScore float64
 	Moves                []balance.Move
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// MaxServers limits the number of servers that one simulation adds, and the number of names in its
-// list of losses.
+// MaxServers limits both the number of servers that one simulation can add and the number of
+// servers and zones whose failure it can be asked to simulate.
 const MaxServers = 5000
 
 // UnknownError reports that a request names a server or zone that does not exist.
@@ -24,8 +24,9 @@ type UnknownError struct {
 
 func (e *UnknownError) Error() string { return fmt.Sprintf("there is no %s %.200s", e.Kind, e.Name) }
 
-// Simulate predicts how the cluster in st, as of now, reacts to the changes in req. It does not
-// modify st. The caller must enforce [MaxServers]. Simulate checks ctx between planning rounds.
+// Simulate predicts how the cluster in st reacts to the changes in req, starting at the given time.
+// It does not modify st. The caller must enforce [MaxServers]. Simulate checks ctx between planning
+// rounds.
 func Simulate(ctx context.Context, st *catalog.State, now time.Time, req *argonv1.SimulateRequest) (*argonv1.SimulateResponse, error) {
 	lost, err := serversToLose(st, req.GetLose())
 	if err != nil {

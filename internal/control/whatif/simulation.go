@@ -60,7 +60,7 @@ func (p *Simulation) Lose(serverIDs ...string) {
 	}
 }
 
-// Add adds an empty server that is modeled on like.
+// Add adds an empty server that is modeled on the given existing server.
 func (p *Simulation) Add(like *argonv1.Server, name string) {
 	s := proto.CloneOf(like)
 	s.Meta = &argonv1.Meta{Id: catalog.NewID(), Name: name, Created: timestamppb.New(p.now)}
@@ -72,8 +72,9 @@ func (p *Simulation) Add(like *argonv1.Server, name string) {
 	p.changed(catalog.KindLease, id)
 }
 
-// Settle runs the planner until it has made no change for the duration quiet, or until the duration
-// most has elapsed. Both are in simulated time.
+// Settle runs the planner until the cluster is stable. The first argument is how long the planner
+// must go without making a change, and the second is the overall time limit. Both are in simulated
+// time.
 func (p *Simulation) Settle(quiet, most time.Duration) { p.settle(context.Background(), quiet, most) }
 
 // settle is like Settle, but also stops when ctx is done.
@@ -154,7 +155,7 @@ func (p *Simulation) delete(r proto.Message) {
 
 func (p *Simulation) alive(serverID string) bool { return placement.Alive(p.State, serverID) }
 
-// run simulates a machine's server bringing it to its desired state.
+// run updates a machine's record as if its server had brought the machine to its desired state.
 func (p *Simulation) run(m *argonv1.Machine) {
 	on := m.GetAssignment()
 	if on.GetServerId() == "" || !p.alive(on.GetServerId()) {
@@ -181,8 +182,9 @@ func (p *Simulation) attach(volumeID string, h volume.Primary) {
 	}
 }
 
-// heal deletes, drops and resyncs a volume's replicas as the volume's primary would. If the primary
-// is lost, a server with an in-sync replica takes its place.
+// heal simulates the repairs that a volume's primary would make: deleting replicas, dropping them
+// from the in-sync set, and resyncing them. If the primary has failed, a server with an in-sync
+// replica takes its place.
 func (p *Simulation) heal(v *argonv1.Volume) {
 	v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return record.BeingRemoved(r) && p.alive(r.GetServerId())

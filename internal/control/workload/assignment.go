@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// This file implements the transitions of an assignment.
+// This file implements the state transitions of an assignment, the record of which server runs a
+// workload.
 
 // Assign assigns a workload to a server under a new epoch. Anything started under an earlier
 // assignment must no longer be running. Assign clears a pending restart request. It keeps a pending
@@ -56,8 +57,8 @@ func RequestMigration(a *argonv1.Assignment, id, toServerID string, now time.Tim
 }
 
 // EndMigration aborts the pending migration, if any, and records the reason. The workload stays on
-// its source server, and the destination is expected to discard its copy. from is the source
-// server, or nil if that server's record no longer exists.
+// its source server, and the destination is expected to discard its copy. The server argument is
+// the source server, and is nil if that server's record no longer exists.
 func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, why string) {
 	order := a.GetMigration()
 	if order == nil {
@@ -70,8 +71,8 @@ func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, wh
 	}
 }
 
-// FailedDrainMigration returns the report of a migration off the drained server that failed during
-// the current drain, or nil if there is none.
+// FailedDrainMigration returns the failure report if an attempt to migrate the workload off the
+// drained server failed during the current drain. Otherwise it returns nil.
 func FailedDrainMigration(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.MigrationReport {
 	last := a.GetLastMigration()
 	if last.GetFailure() == "" || last.GetFromServerId() != drained.GetMeta().GetId() || !proto.Equal(last.GetDrainSince(), drained.GetDrain().GetSince()) {
@@ -80,8 +81,8 @@ func FailedDrainMigration(drained *argonv1.Server, a *argonv1.Assignment) *argon
 	return last
 }
 
-// DrainMigrationCanceled reports whether a user canceled the workload's migration off the drained
-// server, so that the workload should stay there.
+// DrainMigrationCanceled reports whether an operator canceled the workload's migration off the
+// drained server. In that case the workload should stay on that server.
 func DrainMigrationCanceled(drained *argonv1.Server, a *argonv1.Assignment) bool {
 	return FailedDrainMigration(drained, a).GetCancelled()
 }

@@ -32,7 +32,7 @@ type (
 		Assignment *argonv1.Assignment
 		// Stopped is true if the workload has no server or its server reports that it is not
 		// running. Arrived is true if the workload has finished starting on its assigned server, or
-		// can get no further there.
+		// if its start there cannot make further progress.
 		Stopped, Arrived bool
 	}
 	Server struct {
@@ -50,13 +50,14 @@ const (
 	Stay Step = iota
 	// Place assigns the workload to any suitable server.
 	Place
-	// Move assigns a workload that has stopped for a move to another server, if one has capacity.
+	// Move assigns a workload to another server, if one has capacity. It applies to a workload that
+	// was stopped in order to be moved.
 	Move
 	// EndMove clears the move request of a workload that has arrived on its new server.
 	EndMove
 	// Leave requests that a workload leave its drained server.
 	Leave
-	// Release frees the resources of a stopped workload on its server.
+	// Release frees the capacity that a stopped workload still holds on its server.
 	Release
 	// Remove deletes the record of a workload that has stopped.
 	Remove

@@ -62,7 +62,8 @@ func TestNext(t *testing.T) {
 	}
 }
 
-// An epoch is never reused, because the destination guest of a failed migration may still exist.
+// A workload's epoch is never reused, because a failed migration may have left a guest with that
+// epoch on the destination server.
 func TestEpochsOnlyGrow(t *testing.T) {
 	a := &argonv1.Assignment{}
 	Assign(a, "a")

@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Each delay is within 25% below its nominal value, which doubles up to the maximum. Delays
+// Each delay is between 75% and 100% of its nominal value, which doubles up to the maximum. Delays
 // therefore never shrink until the maximum is reached.
 func TestDelayGrowsToMax(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

@@ -35,8 +35,8 @@ type Options struct {
 	// Name identifies the server on this host. Open uses it to find the cgroups and leftover
 	// processes of a previous run.
 	Name string
-	// Mounts and Self override the contents of /proc/self/mountinfo and /proc/self/cgroup. If
-	// empty, the files are read.
+	// Mounts and Self override the contents of /proc/self/mountinfo and /proc/self/cgroup. If a
+	// field is empty, the real file is read.
 	Mounts, Self string
 }
 
@@ -60,7 +60,7 @@ type Dirs struct {
 // Tree is the parent cgroup of the per-process groups. It is safe for concurrent use.
 type Tree struct {
 	dirs Dirs
-	// homes maps each cgroup v1 controller to the cgroup of this process.
+	// homes maps each cgroup v1 controller to the cgroup that this process itself belongs to.
 	homes map[string]string
 	// cpu, memory and pids report which controllers are available.
 	cpu, memory, pids bool
@@ -68,9 +68,9 @@ type Tree struct {
 	lock              *os.File
 }
 
-// Open creates the tree or adopts one left by an earlier process. It kills any leftover processes,
-// because their supervisor is gone and nothing else would stop them when the server's lease
-// expires.
+// Open creates the server's cgroup tree, or adopts one left by an earlier process. It kills any
+// processes left in the tree, because their supervisor is gone and nothing else would stop them
+// when the server's lease expires.
 func Open(o Options) (*Tree, error) {
 	own, err := find(o)
 	if err != nil {
@@ -206,7 +206,8 @@ func (t *Tree) createV2(own, name string) {
 	}
 }
 
-// limiters maps each controller that enforces limits to the field that records its availability.
+// limiters maps the name of each cgroup controller that enforces limits to the field of t that
+// records whether the controller is available.
 func (t *Tree) limiters() map[string]*bool {
 	return map[string]*bool{cpu: &t.cpu, memory: &t.memory, pidsController: &t.pids}
 }
@@ -214,9 +215,9 @@ func (t *Tree) limiters() map[string]*bool {
 // moveToLeaf moves this process into a new child of its own cgroup. It fails if the cgroup contains
 // other processes.
 //
-// The move is needed because only a cgroup without processes can delegate controllers. The kernel
-// would still accept the cpu controller, but would then refuse to add processes to the children.
-// The root cgroup is exempt from this rule.
+// The move is needed because a cgroup v2 can enable controllers for its children only if it has no
+// processes itself. Without the move, the kernel would still allow enabling the cpu controller, but
+// would then refuse to add processes to the children. The root cgroup is exempt from this rule.
 func moveToLeaf(own, name string) error {
 	if _, err := os.Stat(filepath.Join(own, "cgroup.type")); errors.Is(err, os.ErrNotExist) {
 		return nil

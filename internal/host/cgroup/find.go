@@ -13,7 +13,7 @@ import (
 type mount struct {
 	v2          bool
 	controllers []string // cgroup v1 only
-	// root is the part of the hierarchy that is mounted at point.
+	// root is the path within the cgroup hierarchy that is mounted, and point is the mount point.
 	root, point string
 }
 

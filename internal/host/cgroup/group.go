@@ -61,9 +61,9 @@ func (g *Group) dirs() []string {
 	return dirs
 }
 
-// Start calls start to launch a process in the group. start must use attr and must fork from the
-// calling thread, which the caller must have locked. The process is in the group from its first
-// instruction.
+// Start calls the callback to launch a process in the group. The callback must use attr and must
+// fork from the calling thread, which the caller must have locked with runtime.LockOSThread. The
+// process is in the group from its first instruction.
 func (g *Group) Start(attr *syscall.SysProcAttr, start func() error) error {
 	if g.v2 != nil {
 		attr.UseCgroupFD, attr.CgroupFD = true, int(g.v2.Fd())
@@ -104,8 +104,8 @@ type limitFile struct{ dir, name, value string }
 // cpuPeriod is the CPU quota period in microseconds.
 const cpuPeriod = 100_000
 
-// limitFiles returns the writes that apply the CPU and memory limits. A controller that is bound to
-// v1 is not available in v2.
+// limitFiles returns the writes that apply the CPU and memory limits. Each limit goes to either the
+// v1 or the v2 hierarchy, because a controller that is bound to v1 is not available in v2.
 func limitFiles(l Limits, d Dirs, hasCPU, hasMemory bool) []limitFile {
 	return append(cpuFiles(l, d, hasCPU), memoryFiles(l, d, hasMemory)...)
 }
@@ -165,12 +165,12 @@ func pidsFiles(l Limits, d Dirs, has bool) []limitFile {
 	return []limitFile{{cmp.Or(d.V1[pidsController], d.V2), "pids.max", value}}
 }
 
-// maxKillRounds bounds the passes over a v1 cgroup. Frozen tasks cannot fork, so one pass is enough
-// unless freezing is slow.
+// maxKillRounds bounds the number of passes that kill the processes in a v1 cgroup. Frozen tasks
+// cannot fork, so one pass is enough unless freezing is slow.
 const maxKillRounds = 100
 
-// Kill kills every process in the group and its I/O group, including stopped processes, descendants
-// and processes in the middle of a fork.
+// Kill kills every process in the group and in its sibling I/O cgroup (see ioGroup). That includes
+// stopped processes, descendants and processes in the middle of a fork.
 func (g *Group) Kill() error {
 	return errors.Join(g.kill(), ignoreNotExist(g.ioGroup().kill()))
 }
@@ -191,7 +191,8 @@ func (g *Group) kill() error {
 	var err error
 	for range maxKillRounds {
 		if g.tree.dirs.V1[freezer] != "" {
-			// A task that cannot be frozen right now cannot fork either.
+			// Freeze the cgroup so that its tasks cannot fork. Ignore a failure, because a task
+			// that cannot be frozen right now cannot fork either.
 			_ = write(dir, "freezer.state", "FROZEN")
 		}
 		var pids []int
@@ -225,9 +226,9 @@ func ignoreNotExist(err error) error {
 	return err
 }
 
-// DevicesVariable names the environment variable that holds the owner tag for a process's NBD
-// devices. Release uses the tag to find and detach the devices. A process that lacks the variable
-// must not attach NBD devices, because they would never be detached.
+// DevicesVariable names the environment variable that holds a tag, with which a process marks the
+// NBD devices that it attaches. Release uses the tag to find and detach those devices. A process
+// that lacks the variable must not attach NBD devices, because they would never be detached.
 const DevicesVariable = "ARGON_DEVICES"
 
 // Devices returns the value for DevicesVariable, which is unique to this group on the host.

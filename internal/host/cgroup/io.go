@@ -20,8 +20,9 @@ const IOVariable = "ARGON_IO_CGROUP"
 // ioSuffix is appended to a Group's name to form the name of its I/O group.
 const ioSuffix = "@io"
 
-// IODir returns the directory of the I/O group in the hierarchy that limits memory, or "" if
-// memory is not limited. [OpenIOGroup] creates the directory.
+// IODir returns the directory of g's I/O group, a sibling cgroup without a memory limit. The
+// directory is in the hierarchy that has the memory controller, and [OpenIOGroup] creates it. IODir
+// returns "" if memory is not limited.
 func (g *Group) IODir() string {
 	switch dirs := g.tree.dirs; {
 	case dirs.V1[memory] != "":
@@ -32,11 +33,13 @@ func (g *Group) IODir() string {
 	return ""
 }
 
-// IOGroup moves the calling process between its Group and that Group's I/O group. It keeps working
-// after the cgroup file system is hidden. The methods of a nil IOGroup leave the process in its
-// current cgroup.
+// IOGroup moves the calling process between its Group and that Group's I/O group, a sibling cgroup
+// without a memory limit. It holds its files open, so it keeps working after the process loses
+// access to the cgroup file system. The methods of a nil IOGroup leave the process in its current
+// cgroup.
 type IOGroup struct {
-	// io and home are the cgroup.procs files of the I/O group and of the Group.
+	// The io field is the cgroup.procs file of the I/O group, and the home field is that of the
+	// process's own Group.
 	io, home *os.File
 }
 
@@ -67,8 +70,9 @@ func (g *IOGroup) Enter() error {
 	return moveSelf(g.io)
 }
 
-// Start calls start inside the I/O group, so that all memory of a new process is charged there.
-// The caller must not start other processes at the same time.
+// Start runs the callback with the calling process inside the I/O group, so that all memory of a
+// process that the callback starts is charged to that cgroup. The caller must not start other
+// processes at the same time.
 func (g *IOGroup) Start(start func() error) error {
 	if g == nil {
 		return start()

@@ -10,12 +10,12 @@ import (
 	"strings"
 )
 
-// OOMKills detects OOM kills in this process's cgroup. It keeps working after the cgroup file
-// system is hidden. The caller must close it.
+// OOMKills detects OOM kills in this process's cgroup. It holds the counter file open, so it keeps
+// working after the process loses access to the cgroup file system. The caller must close it.
 type OOMKills struct{ f *os.File }
 
-// OpenOOMKills opens the OOM kill counter of this process's cgroup. Without a memory controller,
-// the result never reports a kill.
+// OpenOOMKills opens the OOM kill counter of this process's cgroup. If there is no memory
+// controller, the returned OOMKills never reports a kill.
 func OpenOOMKills() (*OOMKills, error) {
 	own, err := find(Options{})
 	if err != nil {

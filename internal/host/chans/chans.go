@@ -1,7 +1,8 @@
 // Package chans inspects channels that signal an event by being closed.
 package chans
 
-// IsClosed reports whether c is closed, without blocking. Nothing must ever be sent on c.
+// IsClosed reports whether c is closed, without blocking. It must be used only for channels on
+// which no value is ever sent.
 func IsClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:

@@ -39,13 +39,15 @@ func New(nc net.Conn) *Conn {
 	return &Conn{Conn: nc, in: bufio.NewReaderSize(nc, bufferSize)}
 }
 
-// NewDeferred is like New but defers allocating the read buffer, for a peer that is not yet
-// trusted. Until ReadAhead is called, the Conn reads from handshake, which must read from nc.
+// NewDeferred is like New, but is meant for a peer that is not yet trusted: it does not allocate
+// the read buffer until ReadAhead is called. Until then, the Conn reads from the handshake reader,
+// which must itself read from nc.
 func NewDeferred(nc net.Conn, handshake io.Reader) *Conn {
 	return &Conn{Conn: nonblock.New(nc), handshake: handshake}
 }
 
-// ReadAhead allocates the read buffer of a Conn from NewDeferred. It must not run during a Read.
+// ReadAhead allocates the read buffer of a Conn that NewDeferred created. It must not be called
+// concurrently with Read.
 func (c *Conn) ReadAhead() { c.in, c.handshake = bufio.NewReaderSize(c.Conn, bufferSize), nil }
 
 // ErrTruncated is returned when the TCP connection ends without a TLS close_notify, because the

@@ -73,8 +73,8 @@ type Options struct {
 
 // Run installs the running binary and starts it as a service. It requires root. Run is idempotent,
 // so it can be repeated after a failure or with a newer binary, which takes over while machines
-// keep running. started reports whether the service is running. If systemd is not running, as in a
-// chroot, the service starts at the next boot.
+// keep running. The boolean result reports whether the service is running. If systemd is not
+// running, as in a chroot, the service starts at the next boot.
 func Run(ctx context.Context, o Options) (started bool, err error) {
 	if os.Geteuid() != 0 {
 		return false, errors.New("install: root privileges required; use sudo")
@@ -191,7 +191,8 @@ func (o Options) start(ctx context.Context, changed bool) (started bool, err err
 			return false, err
 		}
 		if sysctl, err := exec.LookPath("sysctl"); err == nil {
-			// This can fail in a container, where the host's settings apply.
+			// Ignore a failure: in a container the sysctl settings cannot always be changed, and
+			// the host's settings apply instead.
 			_ = exec.CommandContext(ctx, sysctl, "--quiet", "--load", sysctlFile).Run()
 		}
 	}

@@ -32,7 +32,8 @@ type line struct {
 	end  Cursor
 }
 
-// after returns the lines that follow c, or all lines if the cursor's file has been rotated away.
+// after returns the lines that follow c, or all lines if log rotation has deleted the file that c
+// points into.
 func after(lines []line, c Cursor) []line {
 	for i, l := range lines {
 		if l.end == c {

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// pollInterval is how often a followed file is checked for new data.
+// pollInterval is how often a log file is checked for new data when Query.Follow is set.
 const pollInterval = 100 * time.Millisecond
 
 // maxLine is the length in bytes at which an overlong line is split.
@@ -83,8 +83,8 @@ func ReadWithCursors(ctx context.Context, dir string, q Query, onStart func(Curs
 	}
 }
 
-// since drops the lines logged before from. A line without a timestamp, such as crash output,
-// belongs to the preceding line.
+// since drops the lines that were logged before the given time. A line without a timestamp, such as
+// crash output, is treated as part of the preceding line.
 func since(lines []line, from time.Time) []line {
 	if from.IsZero() {
 		return lines

@@ -5,9 +5,10 @@ import (
 	"regexp"
 )
 
-// urlSecrets matches a URL's credentials, query and fragment. The second credentials alternative
-// matches a password with an unescaped "/", "?" or "#", as quoted by an error about a mistyped URL.
-// It does not match a port followed by a path.
+// urlSecrets matches a URL's credentials, query and fragment. The credentials pattern has two
+// alternatives. The second matches a password that contains an unescaped "/", "?" or "#", which can
+// appear when an error message quotes a mistyped URL. That alternative does not match a port
+// followed by a path.
 var urlSecrets = regexp.MustCompile(`(\w+://)(?:[^\s/?#"]*@|[^\s/:"\[]+:\d*[^\d\s/"][^\s"]*@)?([^\s?#"]*)(?:[?#](?:[^\s"\\]|\\[^"])*)?`)
 
 // joinToken matches a join token.

@@ -21,9 +21,10 @@ type Devices struct {
 	owner  string
 }
 
-// Open returns a handle for creating devices. owner is an arbitrary tag for use with Release. Open
-// returns os.ErrNotExist if the nbd module is not loaded. Some kernels would load it on demand, but
-// whether to use it is the operator's decision.
+// Open returns a handle for creating devices. The owner argument is an arbitrary tag with which
+// Release can later find those devices. Open returns os.ErrNotExist if the nbd module is not
+// loaded. Some kernels could load the module on demand, but Open leaves that decision to the
+// operator.
 func Open(owner string) (*Devices, error) {
 	if _, err := os.Stat("/sys/module/nbd"); err != nil {
 		return nil, err
@@ -54,9 +55,9 @@ const (
 	deadConnTimeout = 1 << 30
 )
 
-// Connect creates a device for a connection to an export with the given size in bytes and
-// transmission flags. The caller may use its copy of the connection only to detect that it has
-// closed.
+// Connect creates a block device for an NBD connection. The size is the export's size in bytes, and
+// flags are its NBD transmission flags. The kernel takes over the connection, so the caller may use
+// conn afterwards only to detect that it has closed.
 func (o *Devices) Connect(conn *os.File, size int64, flags uint16) (*Device, error) {
 	if err := growSendBuffer(conn); err != nil {
 		return nil, err
@@ -82,8 +83,9 @@ func (o *Devices) Connect(conn *os.File, size int64, flags uint16) (*Device, err
 	return d, nil
 }
 
-// hold opens the device and then enables disconnect-on-close. The flag cannot be set earlier,
-// because other processes briefly open each new device to probe it.
+// hold opens the device and then sets the flag that disconnects it on its last close. The flag
+// cannot be set earlier: other processes briefly open each new device to probe it, and their close
+// would disconnect it.
 func (d *Device) hold() (err error) {
 	if d.held, err = os.Open(d.Path()); err != nil {
 		return err
@@ -165,8 +167,9 @@ func (m *module) disconnect(number uint32) error {
 	return nil
 }
 
-// Release disconnects all devices of an owner that is being killed, because processes blocked on
-// them could not otherwise exit.
+// Release disconnects all devices that have the given owner tag. It is used when the owner's
+// processes are being killed, because a process that is blocked on such a device could not
+// otherwise exit.
 func Release(owner string) error {
 	numbers, err := owned("/sys/block", owner)
 	if err != nil || len(numbers) == 0 {

@@ -93,7 +93,8 @@ func TestConnectDisconnectsAfterFailure(t *testing.T) {
 	}
 }
 
-// The kernel refuses a change that does not name the device's owner.
+// Every request that changes a device must name both the device and its owner tag, because the
+// kernel refuses the change otherwise.
 func TestChangesNameDeviceAndOwner(t *testing.T) {
 	devices, requests := simulatedKernel(t, 0)
 	conn, sockets := socket(t)

@@ -17,10 +17,10 @@ import (
 // maxVec is the maximum number of buffers in one system call (IOV_MAX).
 const maxVec = 1024
 
-// Conn is a TCP or Unix socket that uses raw system calls. Before an ordinary system call the
-// runtime prepares for it to block, and wakes the sysmon thread if the process was idle. For a
-// request that takes microseconds, this costs more than the call itself. Sockets are always
-// non-blocking, so Conn skips that step.
+// Conn is a TCP or Unix socket that uses raw system calls. Before an ordinary system call, the Go
+// runtime prepares for the call to block, and wakes the sysmon thread if the process was idle. For
+// a request that takes microseconds, that preparation costs more than the call itself. Conn can
+// skip it because sockets are always non-blocking.
 //
 // At most one goroutine may read and one may write at a time.
 type Conn struct {

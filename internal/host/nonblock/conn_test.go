@@ -37,8 +37,8 @@ func pair(t *testing.T) (near *nonblock.Conn, far net.Conn) {
 	return near, far
 }
 
-// randomBuffers returns n random bytes, both whole and split into more buffers than one system call
-// accepts.
+// randomBuffers returns n random bytes in two forms: split into more buffers than one system call
+// accepts, and as a single slice.
 func randomBuffers(n int) (cut net.Buffers, whole []byte) {
 	r := rand.New(rand.NewPCG(1, 2))
 	whole = make([]byte, n)

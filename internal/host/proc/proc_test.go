@@ -17,8 +17,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// newProcesses returns a Processes that uses process groups instead of cgroups. allowed becomes
-// Options.Allowed.
+// newProcesses returns a Processes that uses process groups instead of cgroups. The callback is
+// used as Options.Allowed.
 func newProcesses(t *testing.T, allowed func() error) *Processes {
 	t.Helper()
 	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})

@@ -18,15 +18,17 @@ import (
 
 // Options configures Processes.
 type Options struct {
-	// Thread is the thread that forks the processes. They die when it exits.
+	// Thread is the OS thread that forks the processes. The kernel kills them when that thread
+	// exits.
 	Thread *Thread
 	// Tree provides a cgroup for each process. If it is not usable, process groups are used
 	// instead.
 	Tree *cgroup.Tree
 	// Env is the environment of every process.
 	Env []string
-	// Allowed returns an error if no process may run at the moment. It is called before a start and
-	// again once the process exists, so that no process outlives its permission to run.
+	// Allowed returns an error if running processes is currently forbidden. It is called before a
+	// start and again once the process exists, so that a process is killed if permission was
+	// revoked while it was starting.
 	Allowed func() error
 	// File returns a duplicate of the descriptor named in Process.Files, or nil if there is none.
 	File func(name string) *os.File
@@ -46,15 +48,16 @@ type Processes struct {
 	exits  Exits
 }
 
-// process tracks a child and its descendants. pid is 0 while the child is starting, and after it
-// has exited while its descendants are being killed.
+// process tracks a child and its descendants. Its pid field is 0 in two phases: while the child is
+// starting, and after the child has exited but its descendants are still being killed.
 type process struct {
 	pid    int
 	exited chan struct{}
 	// group is nil if cgroups are unavailable.
 	group *cgroup.Group
-	// releasing tracks the release of the process's devices. It must finish before the ID is
-	// reused, because the next process has the same device owner tag.
+	// releasing tracks the background detach of the process's NBD devices. The detach must finish
+	// before the ID is reused, because the next process with that ID marks its devices with the
+	// same owner tag.
 	releasing sync.WaitGroup
 	// killRequested is set if Kill was called while the process was starting.
 	killRequested bool
@@ -63,8 +66,9 @@ type process struct {
 // New returns an empty Processes.
 func New(o Options) *Processes { return &Processes{opts: o, byID: map[string]*process{}} }
 
-// Reserve claims id if a process may be started, and returns the function that starts it. Kill
-// takes effect from the time of the reservation.
+// Reserve claims the ID for a new process, provided that starting one is allowed, and returns the
+// function that starts the process. A call to Kill for that ID is effective as soon as Reserve
+// returns, even before the process has started.
 func (s *Processes) Reserve(id string) (start func(Process) (pid int, err error), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -82,7 +86,7 @@ func (s *Processes) Reserve(id string) (start func(Process) (pid int, err error)
 	return func(p Process) (int, error) { return s.start(p, one) }, nil
 }
 
-// allowed returns an error if no process may run at the moment. The caller must hold s.mu.
+// allowed returns an error if running processes is currently forbidden. The caller must hold s.mu.
 func (s *Processes) allowed() error {
 	if s.closed {
 		return errors.New("shutting down; not starting new processes")
@@ -245,14 +249,15 @@ func (s *Processes) KillAll() int {
 }
 
 // signal kills a process and its descendants. It kills the cgroup, and also the process group in
-// case there is no cgroup or that fails. The caller must hold s.mu, which prevents the PID from
-// being reaped and reused.
+// case there is no cgroup or killing the cgroup fails. The caller must hold s.mu, which prevents
+// the PID from being reaped and reused.
 func (s *Processes) signal(id string, one *process) {
 	if one.group != nil {
 		if err := one.group.Kill(); err != nil {
 			s.opts.Log.Error("failed to kill cgroup", "id", id, "err", err)
 		}
-		// Release in the background, because it can be slow and the caller holds s.mu.
+		// Detach the process's NBD devices in the background, because that can be slow and the
+		// caller holds s.mu.
 		one.releasing.Go(func() {
 			if err := one.group.Release(); err != nil {
 				s.opts.Log.Error("failed to release devices of killed process", "id", id, "err", err)

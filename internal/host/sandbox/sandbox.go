@@ -31,7 +31,8 @@ const (
 // lower.
 const limitMemory = `ulimit -d 2097152 2>/dev/null; echo 1000 >/proc/self/oom_score_adj; exec "$@"`
 
-// Sandbox is a user ID and the files granted to it. It is not safe for concurrent use.
+// Sandbox is an unprivileged UID under which programs run, together with the files that they may
+// access. It is not safe for concurrent use.
 type Sandbox struct {
 	// id is the user and group ID; 0 if the caller is not root.
 	id     uint32
@@ -39,8 +40,8 @@ type Sandbox struct {
 	revoke []func() error
 }
 
-// New returns a Sandbox with a random user, so that concurrent sandboxes cannot trace each
-// other. The caller must call Close.
+// New returns a Sandbox with a random UID, so that programs in concurrent sandboxes cannot ptrace
+// each other. The caller must call Close.
 func New() *Sandbox {
 	if os.Geteuid() != 0 {
 		return &Sandbox{}
@@ -58,8 +59,9 @@ func (s *Sandbox) Input(path string) (string, error) { return s.grant(path, os.O
 // Output is like Input, but the program may also write to the file.
 func (s *Sandbox) Output(path string) (string, error) { return s.grant(path, os.O_RDWR, 0o660) }
 
-// grant passes a descriptor, so the program needs no access to the file's directory. Programs
-// reopen /dev/fd/N, and the kernel then checks the file's own permissions.
+// grant gives the program access to a file by passing it a descriptor, so that it needs no access
+// to the file's directory. The file's permissions must still allow access, because the program
+// reopens /dev/fd/N and the kernel then checks them.
 func (s *Sandbox) grant(path string, flag int, mode os.FileMode) (string, error) {
 	f, err := os.OpenFile(path, flag, 0)
 	if err != nil {
@@ -112,7 +114,8 @@ func noNewPrivs() []string {
 	return []string{path, "--no-new-privs"}
 }
 
-// canCreateNamespaces reports whether this process has CAP_SYS_ADMIN. Root in a container may not.
+// canCreateNamespaces reports whether this process has CAP_SYS_ADMIN. Even root can lack that
+// capability in a container.
 func canCreateNamespaces() bool {
 	var caps [2]unix.CapUserData
 	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0])

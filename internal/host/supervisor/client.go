@@ -24,8 +24,8 @@ import (
 // has exited.
 var ErrNoSupervisor = errors.New("no supervisor process is running")
 
-// Client is the daemon's end of the connection. It also tracks the deadline and kills the guests
-// itself if the supervisor hangs. It is safe for concurrent use.
+// Client is the daemon's end of its connection to the supervisor. It also tracks the lease
+// deadline, and kills the guests itself if the supervisor hangs. It is safe for concurrent use.
 type Client struct {
 	nc         *net.UnixConn
 	reading    sync.WaitGroup
@@ -86,7 +86,8 @@ func newClient(nc *net.UnixConn) *Client {
 	return c
 }
 
-// startFence makes this process enforce the deadline too.
+// startFence makes the daemon kill the guests itself when the lease deadline passes, in case the
+// supervisor fails to.
 func (c *Client) startFence(ctx context.Context) error {
 	about, err := c.About(ctx)
 	if err != nil {
@@ -143,8 +144,8 @@ func (c *Client) Status(ctx context.Context, serving bool, text string) error {
 	return err
 }
 
-// SetDeadline sets the CLOCK_BOOTTIME time until which guests may run. It never moves the deadline
-// earlier.
+// SetDeadline sets the CLOCK_BOOTTIME time until which guests may run. It can only extend the
+// deadline; use LimitDeadline to shorten it.
 func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
 	if c.fence != nil {
 		if err := c.fence.extend(until); err != nil {
@@ -155,9 +156,10 @@ func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
 	return err
 }
 
-// LimitDeadline moves the deadline back to until if it is currently later. If the supervisor is too
-// old to support this, the request is not sent; such a supervisor is never given a deadline that
-// would need to be moved back.
+// LimitDeadline shortens the time for which guests may run: if the current deadline is later than
+// the given one, it is replaced. If the supervisor is too old to support this, the request is not
+// sent. That is safe because such a supervisor is never given a deadline that would need to be
+// shortened.
 func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 	if c.fence != nil {
 		if err := c.fence.lower(until); err != nil {
@@ -171,7 +173,8 @@ func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 	return err
 }
 
-// Start implements proc.Runner. It returns ErrDeadline if no guest may run.
+// Start implements proc.Runner. It returns ErrDeadline if guests are not allowed to run because the
+// server has no lease.
 func (c *Client) Start(ctx context.Context, p proc.Process) (pid int, err error) {
 	if len(p.Files)+len(p.Namespaces) > 0 && !c.Supports("parts") {
 		return 0, fmt.Errorf("guest %s: cannot pass files or namespaces to the guest: %w", p.ID, ErrUnsupported)

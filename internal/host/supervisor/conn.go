@@ -21,7 +21,8 @@ type conn struct {
 	sendMu sync.Mutex
 }
 
-// writeTimeout bounds how long a hung daemon can block a response. Senders block on nothing else.
+// writeTimeout bounds how long writing a response can block if the daemon hangs. That write is the
+// only thing that a sender can block on.
 const writeTimeout = time.Second
 
 // serve handles the daemon's requests until the connection closes. An invalid request closes it.
@@ -53,8 +54,9 @@ func (c *conn) serve(ctx context.Context) error {
 	return nil
 }
 
-// begin performs the part of a request that must precede the next request, and returns a function
-// for the rest. This ensures that a kill that follows a start finds the guest.
+// begin performs the part of a request that must complete before the next request is handled, and
+// returns a function that performs the rest. For example, if the daemon sends a start request and
+// then a kill request, the kill is certain to find the guest.
 func (c *conn) begin(ctx context.Context, r request) (rest func()) {
 	if r.Op != opStart {
 		return func() { c.handle(ctx, r) }
@@ -95,8 +97,8 @@ func (c *conn) handle(ctx context.Context, r request) {
 	case opDrop:
 		c.fdStore.drop(r.ID)
 	case opList:
-		// Hold sendMu while listing, so that a guest's exit notification is never sent before a
-		// list that still includes the guest.
+		// Hold sendMu while listing the guests. Otherwise the daemon could receive a guest's exit
+		// notification and then a stale list that still includes the guest.
 		c.sendMu.Lock()
 		defer c.sendMu.Unlock()
 		a.Guests = c.guests.List()

@@ -19,7 +19,7 @@ import "errors"
 
 // Sentinel errors.
 var (
-	// ErrDeadline is returned when no guest may run because the server has no lease.
+	// ErrDeadline is returned when guests are not allowed to run because the server has no lease.
 	ErrDeadline = errors.New("guests cannot run because this server has no lease from the cluster")
 	// ErrUnsupported is returned when the supervisor is too old to support a request.
 	ErrUnsupported = errors.New("the supervisor is older than the daemon; fully restart the server to upgrade it")

@@ -16,7 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
-// fdStore holds named files for future daemons. It is safe for concurrent use.
+// fdStore holds open files by name, so that the daemon can inherit them after a restart. It is safe
+// for concurrent use.
 type fdStore struct {
 	mu    sync.Mutex
 	files map[string]*os.File
@@ -69,8 +70,8 @@ func (s *fdStore) get(name string) *os.File {
 	return c
 }
 
-// duplicate duplicates a descriptor without changing its mode. File.Fd would put a socket into
-// blocking mode for every process that shares it.
+// duplicate duplicates a descriptor without changing its blocking mode. It avoids File.Fd, which
+// would put a socket into blocking mode for every process that shares it.
 func duplicate(f *os.File) (*os.File, error) {
 	var fd int
 	err := withFD(f, func(old int) (err error) {

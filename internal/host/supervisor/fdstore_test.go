@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// While no daemon runs, connections to a stored socket wait for the next daemon instead of being
-// refused.
+// While the daemon is down, connections to a socket in the supervisor's fd store wait for the next
+// daemon instead of being refused.
 func TestStoredSocket(t *testing.T) {
 	w := newHarness(t, "")
 	w.must("ready")

@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// fence enforces the deadline. The supervisor has one, and the daemon has a second in case the
-// supervisor hangs. The daemon's fence kills the cgroups directly, so it does not depend on the
-// supervisor.
+// fence kills the guests when the lease deadline passes. The supervisor has one fence, and the
+// daemon has a second in case the supervisor hangs. The daemon's fence kills the cgroups directly,
+// so it does not depend on the supervisor.
 type fence struct {
 	now   func() time.Duration
 	alarm alarmSetter
-	// after is a grace period past the deadline. It lets the supervisor's fence act before the
-	// daemon's.
+	// The after field is a grace period past the lease deadline. The daemon's fence uses it to let
+	// the supervisor kill the guests first.
 	after time.Duration
 	kill  func()
 
@@ -20,13 +20,14 @@ type fence struct {
 	deadline time.Duration
 }
 
-// alarmSetter is the part of alarm that a fence uses.
+// alarmSetter is the subset of the alarm timer's methods that a fence uses.
 type alarmSetter interface {
 	set(at time.Duration) error
 }
 
-// fenceAfter is how long after the deadline the daemon waits for the supervisor to kill the guests
-// before killing them itself. It is shorter than the safety margin of every lease.
+// fenceAfter is how long the daemon waits past the lease deadline before it kills the guests
+// itself, which gives the supervisor time to do so first. It is shorter than the safety margin of
+// every lease.
 const fenceAfter = 50 * time.Millisecond
 
 // extend moves the deadline later. It never moves it earlier.

@@ -34,8 +34,8 @@ func blockInKernel() {
 	}
 }
 
-// noGroups is an environment setting that hides all cgroups from the supervisor. v1OnlyEnv returns
-// one that hides only cgroup v2.
+// noGroups is an environment variable assignment that hides all cgroups from the supervisor.
+// v1OnlyEnv returns a similar assignment that hides only cgroup v2.
 const noGroups = mountsName + "=nothing"
 
 func v1OnlyEnv(t *testing.T) string {
@@ -155,8 +155,8 @@ func TestSupervisorHangs(t *testing.T) {
 	})
 }
 
-// If the supervisor is killed after a guest has forked, the next supervisor kills the processes
-// that the kernel left running.
+// If the supervisor is killed, the kernel kills its guests but not processes that they have forked.
+// The next supervisor kills those leftover processes.
 func TestNextSupervisorKillsLeftovers(t *testing.T) {
 	w := newHarness(t, "")
 	if !strings.HasPrefix(w.command("about"), "cgroup v") {
@@ -192,8 +192,8 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// The deadline can be moved earlier. This is needed after a daemon restart, when the new daemon's
-// lease is shorter than the lease that covered the restart.
+// The lease deadline can be moved earlier. This is needed after a daemon restart, because the lease
+// is extended to cover the restart and the new daemon's normal lease is shorter.
 func TestDeadlineIsLowered(t *testing.T) {
 	w := newHarness(t, "")
 	w.must("deadline 1h")
@@ -394,7 +394,8 @@ func TestKillRacesWithStart(t *testing.T) {
 	}
 }
 
-// Lowering the deadline also applies to the daemon's own fence.
+// Moving the lease deadline earlier also affects the daemon's backup timer, which kills the guests
+// if the supervisor hangs.
 func TestFenceLower(t *testing.T) {
 	kills := 0
 	ring, err := newAlarm()

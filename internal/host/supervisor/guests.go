@@ -9,7 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// guests is the set of processes that may run until the deadline. It is safe for concurrent use.
+// guests is the set of guest processes, which are allowed to run until the lease deadline. It is
+// safe for concurrent use.
 type guests struct {
 	*proc.Processes
 	*fence
@@ -35,8 +36,8 @@ func newGuests(now func() time.Duration, alarm alarmSetter, o proc.Options) *gue
 	return g
 }
 
-// fenced reports whether no guest is running past the deadline. The watchdog is fed only while this
-// holds.
+// fenced reports whether fencing is intact: either the lease deadline has not passed, or no guest
+// is running. The watchdog is fed only while this is true.
 func (g *guests) fenced() bool { return !g.passed() || g.Empty() }
 
 // about returns the cgroup information reported to the daemon.

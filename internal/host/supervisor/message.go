@@ -31,7 +31,8 @@ const (
 	opExits    op = "exits"
 )
 
-// request is one JSON line from the daemon. Each request gets exactly one response, in any order.
+// request is one JSON line from the daemon. Each request gets exactly one response, but responses
+// can arrive out of order.
 type request struct {
 	Seq     uint64        `json:"seq"`
 	Op      op            `json:"op"`
@@ -39,7 +40,8 @@ type request struct {
 	Process *proc.Process `json:"process,omitempty"`
 	ID      string        `json:"id,omitempty"`
 	Limits  cgroup.Limits `json:"limits,omitzero"`
-	// Serving and Text are for the service manager.
+	// Serving and Text are forwarded to the service manager. Serving means that startup is
+	// complete, and Text is the status line.
 	Serving bool   `json:"serving,omitempty"`
 	Text    string `json:"text,omitempty"`
 
@@ -111,7 +113,8 @@ func lines(r io.Reader) *bufio.Scanner {
 	return s
 }
 
-// parseRequest parses and validates a request. No input may crash the supervisor.
+// parseRequest parses and validates a request. It must not panic on any input, because that would
+// crash the supervisor.
 func parseRequest(line []byte) (request, error) {
 	var r request
 	if err := json.Unmarshal(line, &r); err != nil {

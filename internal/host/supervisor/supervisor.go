@@ -53,17 +53,17 @@ type ExitError struct{ Code int }
 func (e *ExitError) Error() string { return fmt.Sprintf("daemon exited with code %d", e.Code) }
 
 const (
-	// fdEnv is the environment variable that tells the daemon which descriptor is its end of the
-	// connection. childFD is that descriptor.
+	// fdEnv is the environment variable that tells the daemon which file descriptor is its end of
+	// the connection to the supervisor. childFD is the number of that descriptor.
 	fdEnv   = "ARGON_GUARD_FD"
 	childFD = 3
-	// featuresEnv is the environment variable that lists the features that the supervisor supports
-	// beyond those of its first version. The daemon needs the list because, after an upgrade, it is
-	// newer than the supervisor.
+	// featuresEnv is the environment variable in which the supervisor lists the features that it
+	// supports beyond those of the first supervisor version. The daemon needs the list because an
+	// upgrade replaces the daemon but leaves the old supervisor running.
 	featuresEnv       = "ARGON_GUARD_KNOWS"
 	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts"
-	// storedFilesEnv holds the names in the fd store as a JSON array. The corresponding descriptors
-	// follow childFD.
+	// storedFilesEnv is the environment variable that lists the names of the files in the fd store,
+	// as a JSON array. The daemon inherits those files as consecutive descriptors after childFD.
 	storedFilesEnv = "ARGON_GUARD_KEPT"
 
 	// stopTimeout is how long a daemon may take to detach its volumes.
@@ -227,7 +227,8 @@ func (g *supervisor) runDaemon(ctx context.Context) error {
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	if g.opts.Output != nil {
 		cmd.Stdout, cmd.Stderr = g.opts.Output, g.opts.Output
-		// The daemon's children may outlive it and keep the pipe open.
+		// Limit the wait for the daemon's output, because the daemon's children may outlive it and
+		// keep the output pipe open.
 		cmd.WaitDelay = time.Second
 	}
 	names, files := g.fdStore.all()
@@ -269,8 +270,9 @@ func (g *supervisor) runDaemon(ctx context.Context) error {
 	return err
 }
 
-// stopWhenDone signals the daemon to stop when ctx is done, and kills it after a timeout. SIGHUP
-// tells the daemon that a successor will adopt the running guests.
+// stopWhenDone signals the daemon to stop when ctx is done, and kills it after a timeout. For a
+// restart the signal is SIGHUP, which tells the daemon to leave its guests running for the next
+// daemon.
 func stopWhenDone(ctx context.Context, p *os.Process, machines time.Duration, ended <-chan struct{}) {
 	select {
 	case <-ctx.Done():

@@ -256,7 +256,7 @@ func (w *harness) run(exit string, env ...string) {
 	})
 }
 
-// command sends a command to the daemon, waiting for one to be running, and returns the reply.
+// command waits until a daemon is running, sends it a command, and returns the reply.
 func (w *harness) command(format string, args ...any) string {
 	w.t.Helper()
 	var reply string

@@ -11,8 +11,8 @@ import (
 )
 
 // watchdog is a device that resets the host unless it is fed. It is the last resort for fencing
-// guests, and is fed only while no guest runs without a lease. The host therefore resets if this
-// process hangs or dies, or if a guest cannot be killed.
+// guests: the supervisor stops feeding it if any guest is running without a lease. The host
+// therefore resets if the supervisor hangs or dies, or if a guest cannot be killed.
 type watchdog struct {
 	file     *os.File
 	interval time.Duration
@@ -30,7 +30,8 @@ const (
 )
 
 func openWatchdog(path string) (*watchdog, error) {
-	// Open write-only. A FIFO used in place of the device must already have a reader.
+	// Open the device write-only. If a FIFO is used in place of the device, it must already have a
+	// reader.
 	f, err := os.OpenFile(path, os.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open watchdog: %w", err)
@@ -52,8 +53,8 @@ func timeoutOf(f *os.File) (seconds int, err error) {
 	return seconds, errors.Join(err, cerr)
 }
 
-// run feeds the watchdog whenever safe returns true, until ended is closed. It then disarms the
-// watchdog if safe still returns true.
+// run periodically feeds the watchdog, but only if the safe callback returns true. It stops when
+// the channel is closed, and then disarms the watchdog if the callback still returns true.
 func (w *watchdog) run(ended <-chan struct{}, safe func() bool, log *slog.Logger) {
 	defer w.file.Close()
 	tick := time.NewTicker(w.interval)

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// maxQueuedFrames bounds the frames waiting to be written. The queue absorbs bursts during a
-	// live checkpoint, when a page that the guest is about to overwrite must be accepted
-	// immediately.
+	// maxQueuedFrames bounds the number of frames waiting to be written. The queue absorbs bursts
+	// during a live checkpoint, in which the guest cannot modify a memory page until the Writer has
+	// accepted that page's old content.
 	maxQueuedFrames = 64
 	// compressors is the number of frames compressed concurrently.
 	compressors = 2

@@ -27,7 +27,7 @@ func TestConformance(t *testing.T) { hypervisortest.Run(t, options(&Hypervisor{}
 
 func TestPlainConforms(t *testing.T) { hypervisortest.Run(t, options(Plain{&Hypervisor{}})) }
 
-// Each of these types violates the interface in one way.
+// Each of these types deliberately violates the contract of the hypervisor interfaces in one way.
 type (
 	ignoresCapabilities struct{ *Hypervisor }
 	neverAdopts         struct{ *Hypervisor }

@@ -57,15 +57,15 @@ func (g *Guest) AddNetwork(_ context.Context, n hypervisor.Network) error {
 	return nil
 }
 
-// HoldDevices sets whether the guest refuses to release devices and memory.
+// HoldDevices sets whether the guest refuses hot-unplug requests for devices and memory.
 func (g *Guest) HoldDevices(clings bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.holdsDevices = clings
 }
 
-// RemoveDisk implements hypervisor.Plugger. If the guest holds its devices, it returns ErrHeld
-// immediately.
+// RemoveDisk implements hypervisor.Plugger. If HoldDevices has made the guest refuse hot-unplug
+// requests, it returns ErrHeld immediately.
 func (g *Guest) RemoveDisk(_ context.Context, slot int) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -94,7 +94,8 @@ func (g *Guest) Size(context.Context) (hypervisor.Size, error) {
 	return hypervisor.Size{CPUs: g.spec.CPUs, MemoryBytes: g.spec.MemoryBytes}, nil
 }
 
-// Resize implements hypervisor.Resizer. A guest that holds its devices refuses to return memory.
+// Resize implements hypervisor.Resizer. If HoldDevices has made the guest refuse hot-unplug
+// requests, the guest does not give memory back.
 func (g *Guest) Resize(_ context.Context, to hypervisor.Size) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

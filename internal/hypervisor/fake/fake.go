@@ -25,7 +25,8 @@ type Hypervisor struct {
 	fail         error
 	overlapping  []string
 	machineTypes []string
-	// Census, if set, records each time that two guests run simultaneously.
+	// Census, if set, records every occasion on which two guests run at the same time, so that
+	// tests can detect it.
 	Census *Census
 }
 
@@ -244,7 +245,7 @@ func (g *Guest) Wedge() {
 	g.wedged = true
 }
 
-// blockIfWedged blocks while the guest is wedged.
+// blockIfWedged blocks while the hypervisor is simulating a hang for this guest; see Wedge.
 func (g *Guest) blockIfWedged(ctx context.Context) error {
 	g.mu.Lock()
 	wedged := g.wedged
@@ -296,7 +297,7 @@ func (g *Guest) Resumed() int {
 	return g.resumed
 }
 
-// SetLimits implements hypervisor.Limiter. It returns ErrCannotLimit for a CPUPercent of
+// SetLimits implements hypervisor.Limiter. It returns ErrCannotLimit if s.CPUPercent equals
 // UnsupportedCPUPercent.
 func (g *Guest) SetLimits(_ context.Context, s hypervisor.Limits) error {
 	g.mu.Lock()

@@ -87,7 +87,7 @@ func (g *Guest) DropSave(context.Context) error {
 	return nil
 }
 
-// Prepared reports whether a PrepareSave is outstanding.
+// Prepared reports whether PrepareSave has been called and not yet followed by Save or DropSave.
 func (g *Guest) Prepared() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

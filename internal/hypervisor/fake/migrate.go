@@ -46,13 +46,14 @@ func (h *Hypervisor) Receive(_ context.Context, spec hypervisor.Spec) (hyperviso
 	return h.start(spec, hypervisor.Receiving)
 }
 
-// MigrationConn is a fake connection that migrates a guest's state to the guest To.
+// MigrationConn is a fake migration connection. It transfers a guest's state to the destination
+// guest in its To field.
 type MigrationConn struct {
 	net.Conn // always nil; no data is transferred
 	To       *Guest
-	// At, if set, is called at each step of a transfer: "send", "finish" and "finished". An error
-	// aborts the transfer. An error at "finished" occurs after the destination has received
-	// everything.
+	// At is an optional hook that is called at each step of a transfer: "send", "finish" and
+	// "finished". If it returns an error, the transfer is aborted. An error at "finished" simulates
+	// a failure after the destination has received everything.
 	At func(ctx context.Context, step string) error
 }
 

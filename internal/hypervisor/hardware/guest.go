@@ -10,8 +10,8 @@ import (
 
 // This file translates a machine's hardware model to the hypervisor package's types.
 
-// Guest returns a guest's virtual hardware, excluding disks and NICs. h holds the hardware settings
-// for this start.
+// Guest converts a machine's hardware model to a hypervisor.Model, which excludes disks and NICs. h
+// holds the hardware settings that were chosen for this start of the machine.
 func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 	resolved := Resolve(m)
 	g := hypervisor.Model{
@@ -55,9 +55,9 @@ func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 	return list
 }
 
-// Disk returns the bus on which a volume of the given medium is attached. For a firmware or TPM
-// volume that the current hardware does not use, it returns hypervisor.Idle. Such a volume keeps
-// its state in case that hardware is enabled again.
+// Disk returns the bus on which a volume of the given kind, such as a disk or a CD, is attached.
+// For a firmware or TPM volume that the current hardware does not use, it returns hypervisor.Idle.
+// Such a volume keeps its state in case that hardware is enabled again.
 func Disk(s *argonv1.MachineSpec, medium argonv1.Medium) hypervisor.Bus {
 	switch {
 	case medium == argonv1.Medium_MEDIUM_UNSPECIFIED:
@@ -85,7 +85,8 @@ func NIC(m *argonv1.Model) hypervisor.NIC {
 	return hypervisor.NIC(omitDefault(record.FormatEnum(Resolve(m).GetNic()), "virtio"))
 }
 
-// omitDefault returns word, or "" if word is the default.
+// omitDefault returns its first argument, or "" if that equals the default given as the second
+// argument.
 func omitDefault(word, usual string) string {
 	if word == usual {
 		return ""

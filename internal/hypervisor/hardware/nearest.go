@@ -20,8 +20,8 @@ type Original struct {
 	Q35, LocalTime, TPM, SecureBoot bool
 }
 
-// Nearest returns the model on which the guest is most likely to boot. notes describes how it
-// differs from the original hardware.
+// Nearest returns the hardware model on which an imported guest is most likely to boot. The
+// returned notes describe how that model differs from the original hardware.
 func Nearest(h Original) (m *argonv1.Model, notes []string) {
 	bus, sameBus := nearestBus(h)
 	nic, sameNIC := nearestNIC(h.NIC)

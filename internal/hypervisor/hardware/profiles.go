@@ -28,8 +28,8 @@ type Profile struct {
 	Settings []Setting
 }
 
-// Setting is a value for one model field, with the reason that guests need it. The value's enum
-// type identifies the field.
+// Setting is a value for one field of the hardware model, together with the reason why guests need
+// that value. Each field has its own enum type, so the value's type identifies the field.
 type Setting struct {
 	Value protoreflect.Enum
 	Why   string
@@ -161,7 +161,8 @@ func Resolve(m *argonv1.Model) *argonv1.Model {
 	return resolved
 }
 
-// setIfUnset sets the field of m that has value's type, unless it is already set.
+// setIfUnset stores value in the field of m that has the same enum type, unless that field is
+// already set.
 func setIfUnset(m *argonv1.Model, value protoreflect.Enum) {
 	r := m.ProtoReflect()
 	if f := field(value); !r.Has(f) {
@@ -169,7 +170,7 @@ func setIfUnset(m *argonv1.Model, value protoreflect.Enum) {
 	}
 }
 
-// field returns the model field that has value's enum type.
+// field returns the field of the hardware model that has the same enum type as the given value.
 func field(value protoreflect.Enum) protoreflect.FieldDescriptor {
 	fields := (&argonv1.Model{}).ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {

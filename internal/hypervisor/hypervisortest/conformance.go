@@ -23,9 +23,9 @@ type Options struct {
 	// Open creates the hypervisor, as a starting daemon would. The returned function closes it and
 	// leaves its guests running.
 	Open func() (h hypervisor.Hypervisor, closeFn func())
-	// Spec returns the spec of a test guest. The guest must echo console input of the form "hello"
-	// plus a number, and must shut down when its power button is pressed. All specs have the same
-	// single disk.
+	// Spec returns the spec of a test guest. The guest must echo console input that consists of
+	// "hello" followed by a number, and must shut down when its power button is pressed. Every
+	// returned spec must refer to the same single disk.
 	Spec func(id string) hypervisor.Spec
 	// Connect dials a guest that is waiting for an incoming migration.
 	Connect func(g hypervisor.Guest, dir string) (net.Conn, error)

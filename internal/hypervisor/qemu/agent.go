@@ -20,8 +20,8 @@ const (
 	agentTimeout = 5 * time.Second
 	// freezeTimeout bounds freezing or thawing the guest's file systems.
 	freezeTimeout = 10 * time.Second
-	// shutdownTimeout is how long to wait for the agent to reject a shutdown. On success the agent
-	// sends no response.
+	// shutdownTimeout is how long to wait for an error response to a shutdown request. The guest
+	// agent sends no response on success.
 	shutdownTimeout = time.Second
 
 	maxAddresses    = 16
@@ -63,8 +63,9 @@ func (a *guestAgent) session(ctx context.Context, limit time.Duration, fn func(c
 	return nil
 }
 
-// checkChannel returns ErrNoAgent unless QEMU reports that the guest has the agent channel
-// open. A command sent to a closed channel would be executed by an agent that starts later.
+// checkChannel returns ErrNoAgent unless QEMU reports that the guest has the agent channel open.
+// Without this check, a command sent to a closed channel would be queued, and executed whenever a
+// guest agent starts later.
 func (a *guestAgent) checkChannel(ctx context.Context) error {
 	var channels []struct {
 		Label string `json:"label"`
@@ -174,12 +175,14 @@ func (g *guest) Thaw(ctx context.Context) error {
 	})
 }
 
-// clockSlack is the allowed error of a clock that has just been set.
+// clockSlack is the maximum difference from the host's time at which a guest's clock counts as
+// successfully set.
 const clockSlack = 2 * time.Second
 
-// SetClock implements hypervisor.GuestAgent. The agent also sets the hardware clock, and reports an
-// error if the guest lacks the program for that, even though the system clock was set. In that case
-// SetClock reads the clock back to check it. Timer ticks that the guest missed are not reinjected.
+// SetClock implements hypervisor.GuestAgent. The guest agent sets the system clock and then the
+// hardware clock. If the guest lacks the program that sets the hardware clock, the agent reports an
+// error even though the system clock was set. SetClock therefore reads the clock back after such an
+// error to check it. Timer ticks that the guest missed are not reinjected.
 func (g *guest) SetClock(ctx context.Context) error {
 	if err := g.monitor.execute(ctx, "rtc-reset-reinjection", nil); err != nil {
 		return err

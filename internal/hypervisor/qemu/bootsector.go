@@ -3,8 +3,8 @@ package qemu
 // exitValue is the value that the boot sector writes to the exit port on success.
 const exitValue = 42
 
-// bootCode is the accelerator probe. It starts in real mode, waits for an interrupt and enters long
-// mode. It is loaded at 0x7c00.
+// bootCode is the machine code of a minimal guest that tests whether an accelerator such as KVM
+// works. It is loaded at 0x7c00, starts in real mode, waits for an interrupt and enters long mode.
 var bootCode = []byte{
 	0xfa,       // cli
 	0x31, 0xc0, // xor ax, ax

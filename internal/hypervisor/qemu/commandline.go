@@ -20,8 +20,8 @@ const openTimeout = 20 * time.Second
 // instead of exiting when the guest powers off, so that a shutdown can be distinguished from a
 // crash. noOutbound blocks the guest's outbound network access.
 func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
-	// The machine type comes from another server. Reject values that QEMU would parse as KEY=VALUE
-	// options.
+	// The machine type is untrusted, because it can come from another server. Reject values that
+	// QEMU would parse as KEY=VALUE options.
 	if strings.ContainsAny(s.Machine, "=,") {
 		return nil, fmt.Errorf("invalid machine type %.64q", s.Machine)
 	}
@@ -108,7 +108,8 @@ const (
 
 func addr(slot int) property { return property{"addr", fmt.Sprintf("%#x", slot)} }
 
-// sharedSlotAddr returns the address of a device whose slot may also hold a second function.
+// sharedSlotAddr returns the PCI address of a device whose slot may also hold a second PCI
+// function.
 func sharedSlotAddr(slot int, multifunction bool) string {
 	if multifunction {
 		return addr(slot).String() + ",multifunction=on"
@@ -145,8 +146,8 @@ func (p properties) args() map[string]any {
 	return args
 }
 
-// screenArgs returns the arguments for a display served only on a Unix socket and for an absolute
-// pointing device.
+// screenArgs returns the QEMU arguments for the display, which is served only on a Unix socket, and
+// for a pointing device with absolute coordinates.
 func screenArgs(s hypervisor.Spec) []string {
 	args := []string{"-vnc", "unix:" + escape(displaySocket(s.Dir)), "-device", displays[s.Model.Display] + "," + addr(slotScreen).String()}
 	if s.Model.Pointer == hypervisor.VirtIOPointer {
@@ -182,8 +183,8 @@ func agentArgs(dir string) []string {
 // agentID is the chardev ID of the guest agent channel.
 const agentID = "agent"
 
-// seedArgs attaches the cloud-init seed as a disk after the other disks, so that kernels without a
-// CD driver can find it.
+// seedArgs attaches the cloud-init seed image after the other disks. It is attached as a disk
+// rather than a CD, so that kernels without a CD driver can find it.
 //
 // Guests without virtio drivers get it as a USB drive.
 func seedArgs(s hypervisor.Spec) []string {
@@ -201,7 +202,7 @@ func accelArgs(a hypervisor.Acceleration, p hypervisor.Processor) []string {
 	if a == hypervisor.KVM {
 		return []string{"-accel", "kvm", "-cpu", processor(p)}
 	}
-	// Five-level page tables only make emulation slower.
+	// Disable five-level page tables, which have no benefit here and make emulation slower.
 	return []string{"-accel", fmt.Sprintf("tcg,thread=multi,tb-size=%d", hypervisor.TranslationBytes>>20), "-cpu", "max,la57=off"}
 }
 

@@ -113,7 +113,8 @@ func (c *console) publish(b []byte) {
 	}
 }
 
-// truncateLog cuts the log down to the history. QEMU appends to the log without limit.
+// truncateLog shrinks the console log file to the recent output that is kept in memory. This is
+// needed because QEMU appends to the file without limit.
 func (c *console) truncateLog() {
 	c.logBytes = len(c.history)
 	f, err := openUntrusted(consoleLog(c.dir), os.O_WRONLY|os.O_APPEND)

@@ -9,8 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// This file implements disk and NIC hotplug. The device list is always queried from QEMU, because a
-// DEVICE_DELETED event may have been delivered to a previous daemon process.
+// This file implements disk and NIC hotplug. The device list is always queried from QEMU rather
+// than tracked from events, because a DEVICE_DELETED event may have been delivered to a previous
+// daemon process.
 
 // deviceIDs returns the set of IDs of the guest's named devices.
 func (mon *monitor) deviceIDs(ctx context.Context) (map[string]bool, error) {
@@ -201,7 +202,8 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 }
 
 // addTaps attaches the TAP-backed NICs to a guest that has not started running. QEMU is not allowed
-// to open TAP devices, so their file descriptors are passed to it as for hotplug.
+// to open TAP devices itself, so addTaps passes it their file descriptors, in the same way as for
+// hotplug.
 func (g *guest) addTaps(ctx context.Context, networks []hypervisor.Network) error {
 	for _, n := range networks {
 		if n.Kind == hypervisor.Tap {

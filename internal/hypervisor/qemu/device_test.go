@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
 
-// TestDevices hotplugs a disk and a NIC. A guest without hotplug support releases neither and keeps
-// running with both, and the removal can be retried. test/e2e covers a guest that does release
-// them.
+// TestDevices hot-plugs a disk and a NIC, and then tries to unplug them. The test guest has no
+// hotplug support, so it releases neither device and keeps running, and the removal can be retried.
+// test/e2e covers a guest that does release them.
 func TestDevices(t *testing.T) {
 	w := newFixture(t)
 	more := volumetest.New(2<<20, 1)

@@ -19,8 +19,8 @@ import (
 // diskNode returns the name of the throttle node for slot i.
 func diskNode(i int) string { return fmt.Sprintf("disk%d", i) }
 
-// nodeOf returns the name of the throttle node for any volume. Firmware and TPM volumes have no
-// guest device, so a separate name prefix identifies them.
+// nodeOf returns the name of a volume's throttle block node in QEMU. Firmware and TPM volumes get a
+// different name prefix, which is the only way to recognize them because they have no guest device.
 func nodeOf(d hypervisor.Disk) string {
 	if isStore(d) {
 		return storeNode(d.Slot)
@@ -35,7 +35,8 @@ func isStore(d hypervisor.Disk) bool {
 	return d.Bus == hypervisor.FirmwareStore || d.Bus == hypervisor.TPMStore || d.Bus == hypervisor.Idle
 }
 
-// diskIn returns the guest's volume in the given drive or store.
+// diskIn returns the guest's volume on the given bus, which is a CD or floppy drive, the firmware
+// state or the TPM state.
 func diskIn(s hypervisor.Spec, bus hypervisor.Bus) (d hypervisor.Disk, has bool) {
 	i := slices.IndexFunc(s.Disks, func(d hypervisor.Disk) bool { return d.Bus == bus })
 	if i < 0 {
@@ -57,15 +58,17 @@ func volumeNode(name string, d hypervisor.Disk) map[string]any {
 	}
 }
 
-// servedNode returns the options of an NBD node for a volume that is already being served. It omits
-// open-timeout, because a running guest stalls while QEMU waits for the socket.
+// servedNode returns the options of an NBD block node for a volume whose socket is already
+// accepting connections. It omits the open-timeout option, because a running guest would stall
+// while QEMU waited for the socket.
 func servedNode(name string, d hypervisor.Disk) map[string]any {
 	node := volumeNode(name, d)
 	delete(node, "open-timeout")
 	return node
 }
 
-// throttleNode returns the options of the throttle node. file is the NBD node's options or name.
+// throttleNode returns the options of a disk's throttle block node. The file argument specifies the
+// underlying NBD node, either by its options or by its name.
 func throttleNode(d hypervisor.Disk, file any) map[string]any {
 	if d.Bytes > 0 {
 		file = map[string]any{"driver": "raw", "size": d.Bytes, "file": file}
@@ -76,12 +79,13 @@ func throttleNode(d hypervisor.Disk, file any) map[string]any {
 	}
 }
 
-// diskArgs returns the arguments that connect to a volume. diskDevice then attaches the volume to
-// the guest. A volume that is out of space pauses the guest instead of returning an I/O error,
-// unless ReportErrors is set.
+// diskArgs returns the QEMU arguments that connect to a volume. diskDevice then attaches the volume
+// to the guest. If the volume runs out of space, QEMU pauses the guest instead of returning an I/O
+// error, unless ReportErrors is set.
 //
-// The disk geometry is a fixed placeholder. Without it, QEMU would read the disk at startup to
-// guess the geometry, but an incoming guest's disk cannot be read until the migration completes.
+// The disk geometry is a fixed placeholder, which keeps QEMU from reading the disk at startup to
+// guess the geometry. On the destination of a live migration, the disk cannot be read until the
+// migration completes.
 func diskArgs(d hypervisor.Disk) ([]string, error) {
 	backend, err := json.Marshal(throttleNode(d, volumeNode(lowerNode(d.Slot), d)))
 	if err != nil {
@@ -115,9 +119,9 @@ func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties
 	return append(p, property{"werror", onError}, property{"rerror", onError}, property{"cyls", 16383}, property{"heads", 16}, property{"secs", 63})
 }
 
-// GrowDisk implements hypervisor.Plugger. An NBD node keeps the size that it saw when it connected
-// (nbd_co_truncate in QEMU's block/nbd.c), so the throttle node is moved to a new connection and
-// then resized.
+// GrowDisk implements hypervisor.Grower. QEMU's NBD block node keeps the size that it saw when it
+// connected (nbd_co_truncate in QEMU's block/nbd.c). GrowDisk therefore opens a new NBD connection,
+// moves the disk's throttle node onto it, and then resizes the throttle node.
 func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) error {
 	if inDrive(d) || isStore(d) {
 		return nil
@@ -145,8 +149,8 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 	if err != nil {
 		return fmt.Errorf("resize guest disk: %w", err)
 	}
-	// Delete the earlier connections, including any left by interrupted attempts. QEMU deletes the
-	// initial one automatically.
+	// Delete the disk's earlier NBD block nodes, including any left by interrupted attempts to grow
+	// it. QEMU deletes the node from the command line automatically.
 	g.deleteConnections(ctx, i, sizes)
 	return nil
 }

@@ -67,7 +67,7 @@ func growDisk(t *testing.T, iothread bool) {
 	}
 }
 
-// keepRunning repeatedly queries and resumes the guest, as the agent may do at any time.
+// keepRunning repeatedly queries and resumes the guest, as the server's agent may do at any time.
 func keepRunning(t *testing.T, g *guest) (stop func()) {
 	var over atomic.Bool
 	var asking sync.WaitGroup

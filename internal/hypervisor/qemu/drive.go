@@ -45,7 +45,7 @@ func driveArgs(s hypervisor.Spec) (args []string) {
 	return args
 }
 
-// media maps the node name of each inserted medium to its drive.
+// media returns a map from the block node name of each inserted CD or floppy to its drive.
 func (mon *monitor) media(ctx context.Context, names map[string]bool) (map[string]string, error) {
 	if !names[cdID] && !names[floppyID] {
 		return nil, nil

@@ -48,9 +48,9 @@ func findFirmware(m hypervisor.Model) (code, vars string, err error) {
 	return "", "", errNoFirmware
 }
 
-// firmwareArgs returns the arguments for the UEFI firmware and its variable store volume. A guest
-// without that volume gets fresh variables from the template. Its previous variables may have been
-// on a server that failed, and the guest must still start.
+// firmwareArgs returns the arguments for the UEFI firmware and for the volume that stores its
+// variables. A guest without that volume gets fresh variables from the firmware's template, because
+// it must be able to start even if its previous variables were on a server that failed.
 func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 	code, vars, err := findFirmware(s.Model)
 	if err != nil {
@@ -74,9 +74,10 @@ func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 	return append(args, "-blockdev", "driver=file,node-name=vars,filename="+escape(varsFile(s.Dir))), nil
 }
 
-// blankVarStore rewrites the arguments of an incoming guest to back its UEFI variables with zeros.
-// QEMU reads the variables at startup, but their volume does not serve I/O until the guest has
-// arrived. The real contents come with the guest's memory.
+// blankVarStore rewrites the QEMU arguments of a migration's destination guest, so that its UEFI
+// variables are initially backed by zeros. QEMU reads the variables at startup, but their volume
+// does not serve I/O until the migration completes. The real contents arrive with the guest's
+// memory.
 func blankVarStore(args []string, store hypervisor.Disk) []string {
 	for i, arg := range args {
 		if node, is := strings.CutSuffix(arg, ",file="+nodeOf(store)); is {
@@ -86,8 +87,8 @@ func blankVarStore(args []string, store hypervisor.Disk) []string {
 	return args
 }
 
-// connectVarStore reconnects an incoming guest's UEFI variables to their volume, undoing
-// blankVarStore.
+// connectVarStore reconnects the UEFI variables of a migration's destination guest to their volume,
+// undoing blankVarStore.
 func (g *guest) connectVarStore(ctx context.Context, store hypervisor.Disk) error {
 	sizes, err := g.monitor.nodes(ctx)
 	if err != nil {
@@ -153,7 +154,8 @@ func copyFile(from, to string) error {
 		return err
 	}
 	defer in.Close()
-	// The guest's user owns the directory and may have planted a symlink.
+	// Remove any existing file first. The Unix user that the guest runs as owns the directory, and
+	// may have planted a symlink there.
 	if err := os.Remove(to); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}

@@ -31,7 +31,8 @@ type guest struct {
 	saver    *saver
 }
 
-// newGuest returns the guest that mon is connected to. The caller must run its console.
+// newGuest returns a guest for the QEMU process that mon is connected to. The caller must start the
+// read loop of the guest's console.
 func newGuest(mon *monitor, o Options) *guest {
 	run := newRunControl(mon)
 	mg := &migrator{monitor: mon, run: run}
@@ -57,7 +58,7 @@ func (g *guest) ExitReason() string {
 	return ""
 }
 
-// release closes the monitor connection and the spool file.
+// release closes the monitor connection and the temporary file for saved memory.
 func (g *guest) release() {
 	g.monitor.close()
 	g.saver.close()

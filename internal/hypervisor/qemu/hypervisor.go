@@ -30,8 +30,9 @@ type Options struct {
 	Runner proc.Runner
 	// Dir returns a guest's directory.
 	Dir func(guestID string) string
-	// Credential is the user and group that the accelerator probe runs as. It should match the
-	// credential of real guests. If nil, the probe runs with the current process's credential.
+	// Credential is the Unix user and group of the test guest that checks whether KVM works. It
+	// should match the credential of real guests. If nil, the test guest runs with the current
+	// process's credential.
 	Credential *syscall.Credential
 	// SpoolDir holds guest memory while it is being saved, in unlinked files as large as the
 	// guest's memory. It defaults to the system's temporary directory.
@@ -94,7 +95,8 @@ func (h *Hypervisor) Receive(ctx context.Context, spec hypervisor.Spec) (hypervi
 	return h.start(ctx, spec, func(g *guest, ctx context.Context) error { return g.migrator.receive(ctx) }, incoming...)
 }
 
-// start launches QEMU and calls begin to boot or receive the guest.
+// start launches QEMU and then calls the callback, which either boots the guest or prepares it for
+// an incoming migration.
 func (h *Hypervisor) start(ctx context.Context, spec hypervisor.Spec, begin func(*guest, context.Context) error, more ...string) (hypervisor.Guest, error) {
 	ctx, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)
 	defer cancel()
@@ -121,8 +123,8 @@ var capabilities = hypervisor.Capabilities{
 // Capabilities implements hypervisor.Hypervisor.
 func (h *Hypervisor) Capabilities() hypervisor.Capabilities { return capabilities }
 
-// launch starts QEMU with the extra arguments in more and connects to it. On error it kills the
-// process.
+// launch starts QEMU, appending the given extra arguments to its command line, and connects to it.
+// On error it kills the process.
 func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...string) (*guest, error) {
 	if err := capabilities.Check(spec); err != nil {
 		return nil, err
@@ -180,8 +182,8 @@ func (h *Hypervisor) abortStart(ctx context.Context, spec hypervisor.Spec, cause
 // killTimeout bounds the wait for a failed guest to exit.
 const killTimeout = 10 * time.Second
 
-// withQEMULog prefixes err with the last line of QEMU's log, since err often says only that QEMU
-// exited.
+// withQEMULog prefixes err with the last line of QEMU's log, because err often says nothing more
+// than that QEMU exited.
 func withQEMULog(err error, log string) error {
 	data, rerr := readUntrusted(log)
 	if rerr != nil {
@@ -195,8 +197,8 @@ func withQEMULog(err error, log string) error {
 	return fmt.Errorf("QEMU reported: %s: %w", last, err)
 }
 
-// maxLogLineBytes limits the QEMU log line included in an error. The error is stored in the
-// machine's record, and the guest may influence the line.
+// maxLogLineBytes limits the length of the QEMU log line that is included in an error. A limit is
+// needed because the guest can influence the line, and the error is stored in the machine's record.
 const maxLogLineBytes = 500
 
 // Adopt implements hypervisor.Hypervisor.

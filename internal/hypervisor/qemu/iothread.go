@@ -15,10 +15,12 @@ import (
 
 func iothreadID(slot int) string { return diskNode(slot) + "-thread" }
 
-// exclusiveWeight is the semaphore weight that acquires runControl.runState exclusively.
+// exclusiveWeight is the full weight of the runControl.runState semaphore. Acquiring this weight
+// locks out all other callers.
 const exclusiveWeight = math.MaxInt32
 
-// withRunState calls f while holding the given weight of runControl.runState.
+// withRunState acquires the runControl.runState semaphore with the given weight, and calls f while
+// holding it.
 func (r *runControl) withRunState(ctx context.Context, weight int64, f func() error) error {
 	if err := r.runState.Acquire(ctx, weight); err != nil {
 		return fmt.Errorf("guest %s: wait for the QEMU monitor: %w", r.monitor.id, err)
@@ -27,8 +29,9 @@ func (r *runControl) withRunState(ctx context.Context, weight int64, f func() er
 	return f()
 }
 
-// withoutIothreads pauses the guest while change runs. Other callers can neither observe the pause
-// nor resume the guest. On error the guest may be left paused.
+// withoutIothreads runs the callback with the guest paused, which makes QEMU move the guest's disks
+// out of their iothreads. Other callers can neither observe the pause nor resume the guest. On
+// error the guest may be left paused.
 func (r *runControl) withoutIothreads(ctx context.Context, change func() error) error {
 	return r.withRunState(ctx, exclusiveWeight, func() error {
 		status, err := r.status(ctx)

@@ -21,10 +21,11 @@ import (
 // file descriptor passed through the monitor socket, so they do not depend on paths or file
 // permissions.
 //
-// Memory is first saved to an unlinked, preallocated spool file on the local disk. The guest
-// therefore waits only for its own server, and QEMU can finish even if the daemon exits. This
-// matters because a guest hangs permanently if a live save fails. In QEMU 7.2, the guest then
-// blocks on a write-protected page, and the thread that would lift the protection has exited.
+// Memory is first saved to a spool file, which is an unlinked, preallocated file on the local disk.
+// The guest therefore never waits for another server, and QEMU can finish even if the daemon exits.
+// Finishing matters because a guest hangs permanently if a save fails while the guest is running:
+// in QEMU 7.2, the guest then blocks on a write-protected page, and the thread that would lift the
+// protection has exited.
 
 const (
 	// liveSnapshotCap is the QEMU capability that saves a point-in-time copy of memory while the
@@ -38,8 +39,8 @@ const (
 	deviceStateBytes = 128 << 20
 )
 
-// saver saves and loads a guest's memory and implements hypervisor.Saver. It owns the spool file
-// from PrepareSave until Save or DropSave.
+// saver saves and loads a guest's memory and implements hypervisor.Saver. From PrepareSave until
+// Save or DropSave, it owns the temporary file that memory is saved to.
 type saver struct {
 	monitor  *monitor
 	run      *runControl
@@ -61,8 +62,9 @@ func (s *saver) close() {
 	}
 }
 
-// PrepareSave implements hypervisor.Saver. If the host kernel or the guest's memory does not
-// support a live save (userfaultfd), QEMU rejects the capability and its reason is returned in the
+// PrepareSave implements hypervisor.Saver. Saving memory while the guest runs requires userfaultfd
+// support from both the host kernel and the guest's memory backend. Without that support, QEMU
+// rejects the background-snapshot capability, and PrepareSave returns QEMU's reason in the
 // SaveMode.
 func (s *saver) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
 	if err := cmp.Or(s.migrator.resetMigration(ctx), s.monitor.checkMigratable(ctx)); err != nil {
@@ -78,7 +80,8 @@ func (s *saver) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
 	case err != nil:
 		return hypervisor.SaveMode{}, err
 	}
-	// Pass the descriptor now to keep the pause as short as possible.
+	// Pass the file descriptor to QEMU now rather than in Save, to keep the guest's pause as short
+	// as possible.
 	s.mu.Lock()
 	spool := s.spool
 	s.mu.Unlock()
@@ -223,7 +226,8 @@ func (s *spoolReader) Read(p []byte) (int, error) {
 	}
 }
 
-// Close implements io.Closer. QEMU has its own descriptor and still runs the save to completion.
+// Close implements io.Closer. It does not cancel the save, because QEMU has its own descriptor for
+// the file.
 func (s *spoolReader) Close() error { return s.file.Close() }
 
 // isRunning reports whether the guest's vCPUs are running.
@@ -232,7 +236,7 @@ func (s *saver) isRunning(ctx context.Context) (bool, error) {
 	if err != nil || st.State == hypervisor.Running {
 		return err == nil, err
 	}
-	// The guest will not resume if the migration failed.
+	// Check whether the migration has failed, because the guest would then never resume.
 	m, err := s.monitor.migration(ctx)
 	if err == nil && m.finished() && m.Status != "completed" {
 		return false, m.failure()
@@ -259,8 +263,9 @@ func (s *saver) openStream(ctx context.Context) (*net.UnixConn, error) {
 	return conn.(*net.UnixConn), nil
 }
 
-// Restore implements hypervisor.Restorer. The vCPUs stay paused until Resume, by which time the
-// reader has reached EOF and so confirmed that the stream was complete.
+// Restore implements hypervisor.Restorer. The vCPUs stay paused until Resume. By then the saved
+// state has been read to EOF, which confirms that it was complete, so a guest never runs on
+// truncated state.
 func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {
 	started, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)
 	defer cancel()
@@ -296,9 +301,9 @@ func (s *saver) load(ctx context.Context, memory io.Reader) error {
 	return nil
 }
 
-// drainingWriter writes to QEMU until a write fails and discards the remaining data. QEMU stops
-// reading shortly before the end of the stream, but the source must still be read to EOF to verify
-// it.
+// drainingWriter writes to QEMU until a write fails, and then discards the remaining data. This is
+// needed because QEMU stops reading shortly before the end of the stream, but the stream must still
+// be read to EOF to verify it.
 type drainingWriter struct {
 	w   io.Writer
 	err error

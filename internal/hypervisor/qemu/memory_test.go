@@ -48,7 +48,7 @@ func save(t *testing.T, g *guest, live bool) []byte {
 }
 
 // restore creates a guest from saved memory, as another server would. It first erases the boot
-// sector, so that the guest cannot come up by booting.
+// sector, so that a running guest proves that it was restored rather than booted.
 func (w *fixture) restore(memory io.Reader, platform hypervisor.Platform) (*guest, error) {
 	w.t.Helper()
 	w.write(0, make([]byte, 512))
@@ -247,8 +247,8 @@ func TestSaveCancelled(t *testing.T) {
 	save(t, g, false)
 }
 
-// DropSave immediately releases the spool file, which is as large as the guest's memory, in both
-// the daemon and QEMU.
+// DropSave immediately closes the temporary file for saved memory in both the daemon and QEMU. This
+// matters because the file is as large as the guest's memory.
 func TestSaveDropped(t *testing.T) {
 	w := newFixture(t)
 	g := w.start()

@@ -210,7 +210,8 @@ func (mg *migrator) startPaused(ctx context.Context, start func() error) error {
 			err = mg.monitor.awaitChange(ctx)
 		}
 	}
-	// If the guest has already reached the switchover, it must stay paused.
+	// Resume the guest, unless the migration has already reached the switchover (its final
+	// transfer), during which the guest must stay paused.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopSendingTimeout)
 	defer cancel()
 	if now, serr := mg.run.Status(bounded); serr != nil || now.State == hypervisor.Paused {
@@ -224,8 +225,8 @@ func (mg *migrator) Finish(ctx context.Context) (hypervisor.Transfer, error) {
 	if err := mg.monitor.executeWith(ctx, "migrate-continue", map[string]any{"state": "pre-switchover"}, nil); err != nil {
 		return hypervisor.Transfer{}, err
 	}
-	// With the return path enabled, QEMU reports completion only after the target confirms that it
-	// has loaded everything.
+	// QEMU's return-path capability is enabled, so QEMU reports completion only after the target
+	// confirms that it has loaded everything.
 	if t, err := mg.await(ctx, "completed", nil); err != nil {
 		return t, err
 	}
@@ -258,7 +259,8 @@ func (mg *migrator) awaitFinalized(ctx context.Context) (hypervisor.Transfer, er
 
 // StopSending implements hypervisor.Migrator.
 func (mg *migrator) StopSending(ctx context.Context) error {
-	// A live save for a checkpoint must not be canceled; see memory.go.
+	// QEMU also runs a live checkpoint as a migration. That kind must not be canceled, because the
+	// guest would hang; see memory.go.
 	cancelled, err := mg.savesLive(ctx)
 	if err != nil {
 		return err
@@ -290,8 +292,9 @@ func (mg *migrator) StopSending(ctx context.Context) error {
 }
 
 // wakeCancelled works around a race in QEMU 7.2 (migration_maybe_pause in migration/migration.c).
-// If a cancellation arrives just before the pre-switchover state is set, the migration thread waits
-// for migrate-continue anyway, and the guest stays stopped for good.
+// If a cancellation arrives just before the pre-switchover state is set, the migration thread still
+// waits for the migrate-continue command. Without the workaround, the guest would stay paused
+// forever.
 func (mg *migrator) wakeCancelled(ctx context.Context) error {
 	err := mg.monitor.executeWith(ctx, "migrate-continue", map[string]any{"state": "cancelling"}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
@@ -300,13 +303,15 @@ func (mg *migrator) wakeCancelled(ctx context.Context) error {
 	return err
 }
 
-// resumeAfterAbort resumes a guest whose migration failed or was canceled. QEMU does so only if the
-// guest was running when the switchover began.
+// resumeAfterAbort resumes a guest whose migration failed or was canceled. This is needed because
+// QEMU resumes the guest automatically only if it was running when the final transfer (the
+// switchover) began.
 func (mg *migrator) resumeAfterAbort(ctx context.Context, m *migration) error {
 	if m.Status != "failed" && m.Status != "cancelled" {
 		return nil
 	}
-	// QEMU reports a failure before it has changed the guest's run state.
+	// Wait for QEMU to finalize the migration, because it reports the failure before it updates the
+	// guest's run state.
 	if _, err := mg.awaitFinalized(ctx); err != nil {
 		return err
 	}
@@ -322,8 +327,8 @@ func (mon *monitor) migration(ctx context.Context) (*migration, error) {
 	return m, mon.execute(ctx, "query-migrate", m)
 }
 
-// await polls until the migration reaches status. If each is not nil, await calls it after every
-// poll that finds the migration still in progress.
+// await polls until the migration reaches the given status. The optional callback is called after
+// every poll that finds the migration still in progress.
 func (mg *migrator) await(ctx context.Context, status string, each func(hypervisor.Transfer) error) (hypervisor.Transfer, error) {
 	for {
 		m, err := mg.monitor.migration(ctx)
@@ -372,7 +377,8 @@ func (mon *monitor) capabilities(ctx context.Context) (set []capability, err err
 	return set, err
 }
 
-// savesLive reports whether the current migration, if any, is a live save.
+// savesLive reports whether QEMU's current migration, if any, is saving the memory of a running
+// guest for a checkpoint.
 func (mg *migrator) savesLive(ctx context.Context) (bool, error) {
 	set, err := mg.monitor.capabilities(ctx)
 	return slices.Contains(set, capability{liveSnapshotCap, true}), err

@@ -22,8 +22,9 @@ type monitorStep struct {
 	next    monitorState
 }
 
-// serveScript answers QMP commands until conn is closed, and returns the final state. It changes
-// the state after it has answered the command of the next step.
+// serveScript answers QMP commands until conn is closed, and returns the final state. The steps are
+// processed in order: after serveScript answers a step's command, it applies that step's state
+// change.
 func serveScript(conn net.Conn, state monitorState, steps []monitorStep) monitorState {
 	fmt.Fprintln(conn, `{"QMP":{}}`)
 	for in := json.NewDecoder(conn); ; {
@@ -50,7 +51,8 @@ func serveScript(conn net.Conn, state monitorState, steps []monitorStep) monitor
 	}
 }
 
-// These races last microseconds in a real QEMU, so a script replays them.
+// The test replays these races with a scripted QMP server, because in a real QEMU they last only
+// microseconds.
 func TestStopSendingResumesGuestDespiteRaces(t *testing.T) {
 	for _, tt := range []struct {
 		name  string

@@ -87,9 +87,9 @@ func portArgs() []string {
 
 func portID(slot int) string { return fmt.Sprintf("port%d", slot) }
 
-// diskOn returns a disk's driver and address. IDE and SATA have few ports and no hotplug, so their
-// disks are addressed by n, the position among the guest's disks. Slot numbers would waste ports,
-// because removable media and firmware volumes also occupy slots.
+// diskOn returns a disk's QEMU driver and address. IDE and SATA have few ports and no hotplug, so
+// their disks are addressed by n, the disk's position among the guest's disks. Addressing them by
+// Disk.Slot would waste ports, because removable media and firmware volumes also occupy slots.
 func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	switch d.Bus {
 	case hypervisor.SCSI:
@@ -127,8 +127,9 @@ var levels = []struct {
 	{hypervisor.V4, []string{"avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl"}},
 }
 
-// processor returns the value of QEMU's -cpu option. For a level, features that the host lacks are
-// omitted. For a named CPU model, a missing feature prevents the guest from starting.
+// processor returns the value of QEMU's -cpu option. If p is an x86-64 microarchitecture level,
+// features that the host lacks are omitted. If p is a named CPU model, a missing feature prevents
+// the guest from starting.
 func processor(p hypervisor.Processor) string {
 	if p == hypervisor.HostProcessor || p == "host" {
 		return "host"

@@ -79,8 +79,8 @@ func (mon *monitor) passFD(ctx context.Context, f *os.File, name string) error {
 var errGone = errors.New("guest process has exited")
 
 // client returns the QMP connection, reconnecting if it broke while the guest is still running. If
-// QEMU hangs, reconnecting blocks until ctx is done. Concurrent callers are bounded by their own
-// contexts.
+// QEMU hangs, reconnecting blocks until ctx is done. Each concurrent caller waits only until its
+// own context is done.
 func (mon *monitor) client(ctx context.Context) (*qmp.Client, error) {
 	if client, err := mon.connected(); client != nil || err != nil {
 		return client, err
@@ -169,7 +169,8 @@ func (mon *monitor) wait(ctx context.Context, cond func(context.Context) (bool, 
 	}
 }
 
-// awaitChange waits for a change event from QEMU, for at most migrationPollInterval.
+// awaitChange waits until QEMU reports a migration status change or a device removal, for at most
+// migrationPollInterval.
 func (mon *monitor) awaitChange(ctx context.Context) error {
 	timer := time.NewTimer(migrationPollInterval)
 	defer timer.Stop()

@@ -20,9 +20,9 @@ const (
 	kvmDevice = "/dev/kvm"
 	// tcgProbeTimeout bounds the boot sector probe under emulation, which normally takes 200 ms.
 	tcgProbeTimeout = 30 * time.Second
-	// minKVMProbeTimeout and maxKVMProbeTimeout clamp the timeout of the KVM probe. The timeout is
-	// derived from the duration of the emulated probe, which is unreliable because this process may
-	// have stalled during it.
+	// minKVMProbeTimeout and maxKVMProbeTimeout clamp the timeout for running a test guest with
+	// KVM. The timeout is derived from how long the same guest took under emulation. It is clamped
+	// because that measurement is unreliable: this process may have stalled during it.
 	minKVMProbeTimeout, maxKVMProbeTimeout = time.Second / 2, 2 * time.Second
 	// kernelProbeTimeout bounds the wait for a kernel's first message.
 	kernelProbeTimeout = 15 * time.Second
@@ -78,9 +78,9 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 
 var errNoProgress = errors.New("the test guest made no progress")
 
-// checkKVMSpeed returns an error if a guest is slower with KVM than with emulation. On a host that
-// is itself a guest, KVM can take 30 s for what emulation does in 200 ms. The check is retried
-// because other processes compete for the CPUs.
+// checkKVMSpeed returns an error if a guest is slower with KVM than with emulation. That happens
+// with nested virtualization, where KVM can take 30 s for what emulation does in 200 ms. The check
+// is retried because other processes that compete for the CPUs can distort the timing.
 func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (err error) {
 	for range 2 {
 		began := time.Now()
@@ -114,7 +114,8 @@ func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, tim
 		return fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	defer disk.Close()
-	// QEMU inherits the open file, so nothing is left behind if this process is killed.
+	// Unlink the file right away, so that nothing is left behind if this process is killed. QEMU
+	// can still use it through the inherited descriptor.
 	if err := os.Remove(disk.Name()); err != nil {
 		return fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
@@ -175,8 +176,8 @@ func hostKernel(worldReadable bool) string {
 	return ""
 }
 
-// run runs QEMU until it exits, ctx is done, or its output contains until. QEMU inherits files as
-// descriptors 3 and up.
+// run runs QEMU until it exits, ctx is done, or its output contains the string given in the until
+// argument. QEMU inherits the given files as descriptors 3 and up.
 func run(ctx context.Context, cred *syscall.Credential, path string, args []string, until string, files ...*os.File) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -188,8 +189,9 @@ func run(ctx context.Context, cred *syscall.Credential, path string, args []stri
 	return out.text, err
 }
 
-// outputWatcher collects output and calls seen once it contains until. It serves as both stdout and
-// stderr, so only one goroutine writes to it.
+// outputWatcher collects QEMU's output, and calls its seen callback once the output contains the
+// string in its until field. The same value is used for stdout and stderr, so package exec writes
+// to it from only one goroutine.
 type outputWatcher struct {
 	text, until []byte
 	seen        func()

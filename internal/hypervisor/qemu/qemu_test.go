@@ -424,7 +424,7 @@ func (c *consoleSession) send(s string) {
 	}
 }
 
-// expect waits until the guest has printed want.
+// expect waits until the guest has printed the given text on its console.
 func (c *consoleSession) expect(want string) {
 	c.t.Helper()
 	var got []byte
@@ -491,7 +491,8 @@ func TestStatusAndKill(t *testing.T) {
 	}
 }
 
-// While a signal has stopped QEMU, the guest is reported as halted. It resumes when QEMU continues.
+// While QEMU is stopped by SIGSTOP, the guest is reported as halted. The guest runs again after
+// SIGCONT.
 func TestHalted(t *testing.T) {
 	w := newFixture(t)
 	g := w.start()

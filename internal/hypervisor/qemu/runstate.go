@@ -17,7 +17,8 @@ import (
 // runControl queries and changes whether a guest's vCPUs run. It is safe for concurrent use.
 type runControl struct {
 	monitor *monitor
-	// runState is held in shared mode to query or change the run state. See withoutIothreads.
+	// runState acts as a reader-writer lock. Querying or changing the run state takes it in shared
+	// mode, and withoutIothreads takes it exclusively.
 	runState *semaphore.Weighted
 
 	mu       sync.Mutex
@@ -59,7 +60,8 @@ func isStopped(pid int) bool {
 		if err != nil {
 			return false
 		}
-		// The parenthesized command name before the state can contain any character.
+		// Find the state field after the last ')', because the parenthesized command name that
+		// precedes it can contain any character.
 		_, after, _ := strings.Cut(string(stat[strings.LastIndexByte(string(stat), ')')+1:]), " ")
 		if !strings.HasPrefix(after, "T ") {
 			return false
@@ -125,8 +127,8 @@ func (r *runControl) lastPause() time.Time {
 	return r.pausedAt
 }
 
-// resumeUnless resumes the guest. It ignores a failure if the guest has entered state in the
-// meantime.
+// resumeUnless resumes the guest. It ignores a failure if the guest has entered the given run state
+// in the meantime.
 func (r *runControl) resumeUnless(ctx context.Context, state hypervisor.RunState) error {
 	err := r.Resume(ctx)
 	if err == nil {

@@ -26,8 +26,9 @@ const (
 	retryInterval = 100 * time.Millisecond
 )
 
-// proxy relays one guest's TPM traffic and persists the TPM state. Its process exits as soon as any
-// of its goroutines finishes, which ends the others.
+// proxy relays one guest's TPM traffic and persists the TPM state. It runs in its own process,
+// which exits as soon as any of the proxy's goroutines finishes. The other goroutines therefore
+// need no cancellation.
 type proxy struct {
 	Options
 	// saved is the state on the volume, or nil if unknown.
@@ -106,9 +107,9 @@ func (p *proxy) withVolume(do func(device) error) error {
 	return errors.Join(do(v), v.Close())
 }
 
-// control forwards the hypervisor's control messages to swtpm. When the hypervisor passes the
-// socket for guest commands (CMD_SET_DATAFD in swtpm_ioctls(3)), the proxy keeps that socket and
-// passes swtpm a new one, so that it can relay the commands.
+// control forwards the hypervisor's control messages to swtpm. It intercepts the message that
+// passes the socket for the guest's TPM commands (CMD_SET_DATAFD in swtpm_ioctls(3)). The proxy
+// keeps that socket and gives swtpm a new one, so that it can relay the commands between the two.
 func (p *proxy) control(from, to *os.File) error {
 	data := make([]byte, maxMessage)
 	for {
@@ -162,9 +163,9 @@ func relay(guest, tpm io.ReadWriter, save func() error) error {
 	}
 }
 
-// receive reads one message. Like swtpm, it assumes that each message is sent in a single write and
-// only after the previous response. The length in the message header is guest-controlled and left
-// for the TPM to validate.
+// receive reads one TPM message. Like swtpm, it assumes that each message is sent in a single write
+// and only after the previous response. It ignores the length in the message header, which the
+// guest controls and the TPM itself validates.
 func receive(from io.Reader) ([]byte, error) {
 	message := make([]byte, maxMessage)
 	n, err := from.Read(message)

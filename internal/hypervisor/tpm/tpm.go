@@ -28,13 +28,14 @@ const Descriptor = "{tpm-descriptor}"
 
 // Options configures a guest's TPM.
 type Options struct {
-	// Self is the command, with leading arguments, that runs Main.
+	// Self is the command line that invokes this package's Main function: an executable and its
+	// leading arguments.
 	Self []string
 	// Socket and Export identify the state volume, which must be at least VolumeBytes large. Dir is
 	// the guest's directory.
 	Socket, Export, Dir string
-	// Incoming means that the state arrives with the guest's memory. The volume is not accessed
-	// until the guest runs.
+	// Incoming means that the TPM state arrives with the guest's migrated or restored memory. The
+	// volume is not accessed until the guest runs.
 	Incoming bool
 }
 

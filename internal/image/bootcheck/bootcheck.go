@@ -1,4 +1,5 @@
-// Package bootcheck finds the dependencies of an installed Linux system on its previous hardware.
+// Package bootcheck finds the ways in which an imported Linux system depends on its previous
+// hardware.
 //
 // It reads the guest's files without mounting them (docs/decisions/0060) and determines which disk
 // buses the guest can boot from. It never modifies a guest.
@@ -45,8 +46,9 @@ var buses = []bus{
 	{"nvme", "modern", "/dev/nvme", map[string]string{"nvme": "BLK_DEV_NVME"}},
 }
 
-// Advice returns one line for each problem that would break the machine's boot or networking with
-// its disks on the named bus. It also suggests hardware on which the machine boots unmodified.
+// Advice returns one line for each problem that would break the machine's boot or networking if its
+// disks were attached to the named bus. It also suggests hardware on which the machine would boot
+// without changes to the guest.
 func (r Report) Advice(machine, busName string) (lines []*argonv1.Hint) {
 	boots := slices.DeleteFunc(slices.Clone(buses), func(b bus) bool { return len(r.obstacles(b)) > 0 })
 	isRequested := func(b bus) bool { return b.name == busName }

@@ -38,7 +38,8 @@ func needFUSE(t *testing.T) {
 	}
 }
 
-// Unmounting completes even if another mount namespace was created during the inspection.
+// Unmounting the FUSE file system that exposes the disks completes even if another mount namespace,
+// which has a copy of the mount, was created during the inspection.
 func TestUnmountWithOtherNamespace(t *testing.T) {
 	needFUSE(t)
 	_, unmount, err := diskfs.Mount(0, nil)
@@ -101,8 +102,8 @@ func TestInspect(t *testing.T) {
 	}
 }
 
-// Every file and directory listing has the fuzzed content, and no terminal control characters may
-// reach the advice.
+// FuzzInspect uses the fuzz input as the content of every guest file and directory listing, and
+// checks that the resulting advice contains no terminal control characters.
 func FuzzInspect(f *testing.F) {
 	f.Add("/dev/sda1 / vmlinuz-1 initrd-1 eno1 \x1b[2J")
 	f.Add("070701" + strings.Repeat("00000008", 13) + "ahci.ko\x00 vmlinuz-1 initrd-1")

@@ -26,8 +26,8 @@ const (
 	inspectTimeout = 2 * time.Minute
 )
 
-// guestDevice matches a disk, partition or logical volume of the guest. GRUB also lists the host's
-// file system.
+// guestDevice matches a disk, partition or logical volume of the guest in GRUB's device list. The
+// list must be filtered because it also includes the host's file system.
 var guestDevice = regexp.MustCompile(`\((?:loop\d|lvm/|md/)[\w,.+/-]*\)`)
 
 // Check returns Report.Advice for a machine whose disks are NBD exports. If the disks cannot be

@@ -31,8 +31,8 @@ var (
 
 // dir is a directory in a guest's file system. Unreadable files and directories appear empty.
 type dir struct {
-	// run executes a GRUB command, "ls" or "cat" on a path, and passes the command's output to the
-	// read callback.
+	// run executes the GRUB command "ls" or "cat" on a path, and passes the command's output to the
+	// callback.
 	run  func(read func(io.Reader) error, args ...string) error
 	path string
 }
@@ -80,7 +80,8 @@ func inspect(systems []dir) (r Report) {
 	return r
 }
 
-// add appends the pattern match found in a file, if any, to list.
+// add appends a device name that a regular expression found in the file to list. It does nothing if
+// there was no match.
 func add(list []deviceRef, file string, found []string) []deviceRef {
 	if found == nil || len(list) == maxDeviceRefs || slices.Contains(list, deviceRef{file, found[1]}) {
 		return list
@@ -131,8 +132,8 @@ func sortable(version string) string {
 	return digits.ReplaceAllStringFunc(version, func(n string) string { return strings.Repeat("0", max(0, 8-len(n))) + n })
 }
 
-// driversOf returns the drivers that are built into a kernel or present in its initramfs, or nil if
-// either is unreadable.
+// driversOf returns the drivers that are built into a kernel or present in its initramfs. It
+// returns nil if the kernel's configuration or the initramfs is unreadable.
 func driversOf(boot dir, names []string, version string) map[string]bool {
 	config, has := boot.text("config-"+version), map[string]bool{}
 	for _, b := range buses {

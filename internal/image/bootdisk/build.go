@@ -25,18 +25,20 @@ type Contents struct {
 }
 
 const (
-	// commandLine makes the kernel reboot after a panic. It disables the timer check, for which
-	// emulated CPUs are too slow.
+	// commandLine is the guest kernel's command line. It makes the kernel reboot after a panic, and
+	// disables the boot-time timer check because emulated CPUs are too slow to pass it.
 	commandLine = "console=ttyS0 quiet panic=1 no_timer_check"
 	mib         = 1 << 20
-	// MinMemory is the memory that a machine needs to boot such a disk, in bytes.
+	// MinMemory is the memory in bytes that a machine needs to boot a disk that this package
+	// builds.
 	MinMemory = 128 * mib
 	// unpackHeadroom is the extra memory in bytes that is needed to unpack the initramfs.
 	unpackHeadroom = 24 * mib
 )
 
-// Build writes a disk to an empty file and extends the file to the disk's size. A machine may use a
-// larger disk, since the file system grows at boot. Preserving file ownership requires root.
+// Build writes a bootable disk image to an empty file and extends the file to the image's size. A
+// machine may use a larger disk, because the file system grows at boot. File ownership is preserved
+// only if the caller is root.
 func Build(ctx context.Context, disk *os.File, c Contents) error {
 	ramdisk, err := buildInitramfs(ctx, c)
 	if err != nil {
@@ -110,7 +112,8 @@ func writeLinux(disk *os.File, l linux, ramdisk []byte, size int64) (int64, erro
 	return start, errors.Join(append(errs, err, disk.Truncate(start+size))...)
 }
 
-// perFile is the estimated overhead per file and the file system's bytes-per-inode ratio.
+// perFile is the estimated overhead per file, in bytes. It is also used as the file system's
+// bytes-per-inode ratio.
 const perFile = 8192
 
 // filesystemSize returns the size of a file system that holds tree with some headroom. The content

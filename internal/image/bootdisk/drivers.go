@@ -27,8 +27,9 @@ type driver struct {
 	data []byte
 }
 
-// drivers returns the modules that every machine needs, and the additional modules for XFS volumes,
-// in dependency order. Modules that are built in or unavailable are omitted.
+// drivers returns two lists of kernel modules, each in dependency order: those that every machine
+// needs, and the additional ones needed for XFS volumes. Modules that are built in or unavailable
+// are omitted.
 func (k Kernel) drivers() (all, forXFS []driver, err error) {
 	files := map[string]string{}
 	err = filepath.WalkDir(k.Modules, func(path string, d fs.DirEntry, err error) error {

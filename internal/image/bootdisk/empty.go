@@ -13,17 +13,17 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// This file builds the empty file system templates with which machines format blank volumes. The
-// machines have no mkfs, so they write a template and grow it.
+// This file builds templates of empty file systems. A machine that boots from an app image has no
+// mkfs, so it formats a blank volume by writing a template to it and growing the file system.
 
 const gib = 1024 * mib
 
-// xfsSizes lists the sizes of the XFS templates in bytes. Several sizes are needed because an XFS
-// that has grown much more than eightfold has too many allocation groups.
+// xfsSizes lists the sizes of the empty XFS templates in bytes. Several sizes are needed because
+// growing an XFS file system much more than eightfold leaves it with too many allocation groups.
 var xfsSizes = []int64{300 * mib, 2 * gib, 16 * gib, 128 * gib, 1024 * gib}
 
-// ext4Size is the size of the only ext4 template. A grown ext4 is as good as one created at full
-// size.
+// ext4Size is the size of the empty ext4 template. One size is enough, because an ext4 file system
+// that has been grown is as good as one created at full size.
 const ext4Size = 64 * mib
 
 // addEmptyFilesystems adds the templates to the archive. XFS is omitted if the server lacks

@@ -19,8 +19,9 @@ type Kernel struct {
 // ErrNoKernel indicates that no guest kernel is installed.
 var ErrNoKernel = errors.New("no guest kernel on this server: install one (Debian: linux-image-cloud-amd64, Ubuntu: linux-image-virtual, Fedora: kernel-core)")
 
-// FindKernel returns the most recently installed kernel under the first root that has one.
-// Distributions install kernels under "/". It returns ErrNoKernel if there is none.
+// FindKernel searches the given root directories in order, and returns the most recently installed
+// kernel in the first one that has any. For kernels installed by the distribution, the root is "/".
+// It returns ErrNoKernel if there is no kernel.
 func FindKernel(roots ...string) (Kernel, error) {
 	for _, root := range roots {
 		drivers, err := filepath.Glob(filepath.Join(root, "lib/modules/*"))
@@ -59,8 +60,8 @@ const (
 	headerEnd      = 0x264
 
 	loadedHigh, canUseHeap = 0x01, 0x80
-	// minProtocolVersion is the first version in which the kernel declares its startup memory
-	// needs.
+	// minProtocolVersion is the first version of the x86 boot protocol in which the kernel declares
+	// how much memory it needs during startup.
 	minProtocolVersion = 0x20a
 	undefinedLoaderID  = 0xff // boot loader without an assigned ID
 )

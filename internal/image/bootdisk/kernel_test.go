@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// FindKernel picks the newest kernel from the first root that has a kernel with modules.
+// FindKernel uses the first root directory that contains a kernel with modules, and picks the
+// newest kernel there.
 func TestFindKernel(t *testing.T) {
 	own, system := t.TempDir(), t.TempDir()
 	if _, err := FindKernel(own, system); !errors.Is(err, ErrNoKernel) {

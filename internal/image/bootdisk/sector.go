@@ -11,8 +11,9 @@ const (
 	// chunkSize is the number of bytes that the loader reads at once and then moves above the first
 	// MiB.
 	chunkSize = 64 * sectorSize
-	// setupAt is the load address of the kernel's real-mode setup code. The setupSize bytes there
-	// hold the code, the heap and stack up to stackTop, and then the command line.
+	// setupAt is the load address of the kernel's real-mode setup code. The area at that address is
+	// setupSize bytes long. It holds the code, then the heap and stack, which end at stackTop, and
+	// then the command line.
 	setupAt   = 0x10000
 	setupSize = 120 * sectorSize
 	stackTop  = 0xe000
@@ -97,8 +98,9 @@ func bootSector(parts []loadRegion, partition, sectors uint32) []byte {
 	s := make([]byte, sectorSize)
 	copy(s, bootCode[:])
 	le := binary.LittleEndian
-	// Two writable 64 KiB segments: the source at 0x20000 and the destination, whose base the code
-	// sets. The BIOS fills in the other descriptors.
+	// Define the descriptors of two writable 64 KiB segments for the BIOS memory copy. The source
+	// segment is at 0x20000, and the boot code sets the base of the destination segment. The BIOS
+	// fills in the other descriptors.
 	copy(s[segmentsAt+0x10:], []byte{0xff, 0xff, 0, 0, 2, 0x93, 0, 0})
 	copy(s[segmentsAt+0x18:], []byte{0xff, 0xff, 0, 0, 0, 0x93, 0, 0})
 	packet := s[packetAt:]

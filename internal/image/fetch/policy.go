@@ -26,8 +26,8 @@ type Policy struct {
 	Servers []netip.Addr
 }
 
-// check returns ErrNotAllowed unless host, which resolved to addr, may be connected to. With a
-// zero addr, only a host name on the allow list matches.
+// check returns ErrNotAllowed unless the policy allows a connection to host, which resolved to
+// addr. If addr is zero, the connection is allowed only if the host name is on the allow list.
 func (p Policy) check(host string, addr netip.Addr, port uint16) error {
 	addr = canonical(addr)
 	host = strings.TrimSuffix(strings.ToLower(host), ".")

@@ -26,7 +26,8 @@ func Redact(address string) string {
 	digest := imageDigest.FindString(rest)
 	rest = strings.TrimSuffix(rest, digest)
 	authority := rest
-	// A password with an unescaped "/", "?" or "#" makes the URL invalid. It is still a password.
+	// A password with an unescaped "/", "?" or "#" makes the URL fail to parse, but that password
+	// must still be masked.
 	if _, err := url.Parse("//" + rest); err == nil {
 		if end := strings.IndexAny(rest, "/?#"); end >= 0 {
 			authority = rest[:end]

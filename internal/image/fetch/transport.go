@@ -21,7 +21,8 @@ const (
 )
 
 // Transport is an http.RoundTripper that enforces a Policy on every request. That includes
-// redirects, registry token realms and foreign layers. It is safe for concurrent use.
+// redirects, requests to a container registry's token server, and downloads of image layers that
+// are hosted outside the registry. It is safe for concurrent use.
 type Transport struct {
 	policy          func() Policy
 	proxy           func(*http.Request) (*url.URL, error)

@@ -75,8 +75,9 @@ func (s seed) setHostname() error {
 	return writeFile("/etc/hosts", fmt.Sprintf("127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n", s.name))
 }
 
-// writeFile replaces path without following a symlink there. An image may have a symlink to a file
-// that only its own init system would have created.
+// writeFile replaces the file at path. If path is a symlink, it replaces the link instead of
+// following it, because the link's target may be a file that only the image's own init system would
+// have created.
 func writeFile(path, text string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

@@ -18,8 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
-// mountVolumes mounts the disks after the boot disk, in order. initramfs provides the drivers and
-// file system templates. A mount point that the image lacks is created and owned by runAs.
+// mountVolumes mounts, in order, the disks that follow the boot disk. It reads drivers and file
+// system templates from initramfs. If the image lacks a mount point, mountVolumes creates it with
+// runAs as its owner.
 func mountVolumes(mounts []initconfig.Mount, runAs *user.ExecUser, initramfs *os.Root) error {
 	for i, m := range mounts {
 		if err := ensureDir(m.Path, runAs); err != nil {

@@ -20,13 +20,14 @@ type Target interface {
 type Pass struct {
 	// Copied is the number of bytes that differed, and Size is the size of the disk.
 	Copied, Size int64
-	// Compared is the time spent comparing checksums. The final pass takes at least that long.
+	// Compared is the time spent comparing checksums. Every pass compares the whole disk, so the
+	// final pass takes at least that long.
 	Compared time.Duration
 }
 
-// checksumScript prints one checksum per block, in order. It first drops the disk's cache. Linux
-// caches a block device while any of its partitions is mounted, and file system writes bypass that
-// cache, so the script would otherwise read the previous pass's data.
+// checksumScript prints one checksum per block, in order. It first drops the block device's page
+// cache, which may hold stale data from the previous pass: Linux keeps that cache while any of the
+// device's partitions is mounted, and file system writes bypass it.
 const checksumScript = `D=%s
 if [ -b "$D" ] && [ $(uname) = Linux ]; then
 	blockdev --flushbufs "$D" || echo 1 >/proc/sys/vm/drop_caches || exit 1
@@ -50,9 +51,9 @@ END
 // retryHint is the advice appended to the error of a failed copy.
 const retryHint = "fix the problem and run the command again; copied data is kept"
 
-// Copy makes the volume identical to the disk, apart from concurrent writes to the disk. It calls
-// progress with the bytes done and the total, first while comparing and then while copying. A
-// failed Copy can be repeated and keeps the data already copied.
+// Copy makes the target volume identical to the host's disk, except for data that is written to the
+// disk during the copy. It calls progress with the bytes done and the total, first while comparing
+// and then while copying. A failed Copy can be repeated and keeps the data already copied.
 func (h Host) Copy(ctx context.Context, disk string, info HostInfo, to Target, progress func(phase string, done, total int64)) (Pass, error) {
 	began := time.Now()
 	differ, err := h.compare(ctx, disk, info, to, progress)

@@ -52,8 +52,8 @@ const prelude = `PATH=$PATH:/sbin:/usr/sbin:/usr/bin:/bin; export PATH
 LC_ALL=C; export LC_ALL
 `
 
-// inspectScript gathers the HostInfo. If no tool reports the disk's size, it probes at doubling
-// offsets and then bisects.
+// inspectScript gathers the HostInfo. If no tool reports the disk's size, the script finds it by
+// reading at offsets that double until a read fails, followed by a binary search.
 const inspectScript = `D=%s
 [ -r "$D" ] || { echo "cannot read $D: check that it exists and that this user may read it" >&2; exit 1; }
 echo "system $(uname -sr)"
@@ -183,8 +183,8 @@ func (h Host) runWithIdleTimeout(ctx context.Context, script string, read func(i
 	})
 }
 
-// timeoutReader calls onTimeout if a single read takes too long. Time between reads is spent on the
-// volume and does not count.
+// timeoutReader calls onTimeout if a single read takes too long. The time between reads does not
+// count, because the caller spends it on volume I/O and not on waiting for the host.
 type timeoutReader struct {
 	from      io.Reader
 	timeout   time.Duration
@@ -254,8 +254,9 @@ func cksum(data []byte) uint32 {
 }
 
 // Profile returns the hardware profile on which the host is most likely to boot as a machine. It
-// picks the profile closest to the host's own hardware, because the host has the drivers for that
-// hardware before it mounts its root disk. disk is the name of the first disk on the host.
+// picks the profile closest to the host's physical hardware, because the drivers for that hardware
+// are available early in boot, before the root disk is mounted. disk is the name of the first disk
+// on the host.
 func (a HostInfo) Profile(disk string) string {
 	name := disk[strings.LastIndex(disk, "/")+1:]
 	system, version, _ := strings.Cut(a.System, " ")

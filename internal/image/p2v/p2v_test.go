@@ -61,8 +61,8 @@ func TestCopy(t *testing.T) {
 		t.Errorf("after a one-byte change: %+v, %v", p, err)
 	}
 
-	// A disk that shrinks, like a host that disappears, causes an error, and the next pass
-	// recovers.
+	// If the disk shrinks during a pass, the pass fails, just as it would if the host disappeared.
+	// The next pass recovers.
 	if err := os.Truncate(disk, BlockSize); err != nil {
 		t.Fatal(err)
 	}

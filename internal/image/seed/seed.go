@@ -100,7 +100,7 @@ func checkKey(line string) error {
 }
 
 // checkYAML catches syntax errors that would otherwise appear only in a log inside the guest. Data
-// that does not start with mark is not YAML and is not checked.
+// that does not start with the prefix given in mark is not YAML and is not checked.
 func checkYAML(what string, data []byte, mark string) error {
 	if len(data) == 0 || !bytes.HasPrefix(data, []byte(mark)) {
 		return nil

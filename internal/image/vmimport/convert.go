@@ -12,7 +12,8 @@ import (
 const (
 	// MaxDefinition is the size limit of a machine definition, in bytes.
 	MaxDefinition = 1 << 20
-	// maxDevices limits the disks, the NICs and the notes of one definition.
+	// maxDevices limits the number of disks, the number of NICs and the number of import notes for
+	// one machine definition.
 	maxDevices = 256
 )
 

@@ -28,8 +28,9 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// open runs an import of one file with the content first, and of additional files named others.
-// Each additional file contains its own name. open fails the test if scratch files are left behind.
+// open imports a set of files. The argument named first is the content of the first file, and
+// others lists the names of additional files, each of which contains its own name. open fails the
+// test if scratch files are left behind.
 func open(t *testing.T, first []byte, others ...string) (summary string, disks []string, err error) {
 	scratch := t.TempDir()
 	defer func() { must(t, os.Remove(scratch)) }()
@@ -110,9 +111,9 @@ scsi3: local:vm-100-disk-3,backup=0
 memory: 1
 `
 
-// backup builds a VMA archive from the specification, because Debian has no vma tool. Each disk has
-// a zero cluster, which is stored last, followed by a zero block and a sector filled with the
-// disk's number.
+// backup builds a VMA archive by hand, following the specification, because Debian has no vma tool.
+// Each disk consists of an all-zero cluster, an all-zero block and a sector filled with the disk's
+// number. The all-zero cluster is stored last in the archive.
 func backup() []byte {
 	be := binary.BigEndian
 	head, blobs := make([]byte, 12288), []byte{0}
@@ -212,8 +213,8 @@ func TestLXDExport(t *testing.T) {
 	}
 }
 
-// These exports are synthetic. They cover features that LXD lacks or does not produce with a
-// directory pool.
+// The exports in this test are built by hand, because they cover features that LXD lacks or does
+// not produce with a storage pool of type "dir".
 func TestIncus(t *testing.T) {
 	export := func(index string) []byte {
 		var b bytes.Buffer

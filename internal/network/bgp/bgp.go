@@ -44,8 +44,9 @@ type Routes map[netip.Addr]netip.Addr
 
 // New returns a Speaker with no sessions for the server at address.
 func New(address string, log *slog.Logger) *Speaker {
-	// The BGP router ID is the last four bytes of the address. The parse error can be ignored,
-	// because a server whose address is a host name has no networks.
+	// The BGP router ID is the last four bytes of the server's IP address. Parsing fails only if
+	// the address is a host name. That error can be ignored, because such a server has no networks
+	// and so never starts a session.
 	ip, _ := netip.ParseAddr(address)
 	last := ip.As16()
 	return &Speaker{id: netip.AddrFrom4([4]byte(last[12:])), log: log, sessions: map[layout.Router]*session{}}

@@ -162,7 +162,8 @@ func listen(at *net.Interface) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	// With protocol 0, the socket receives nothing until it is bound, after the filter is attached.
+	// Create the socket with protocol 0, so that it receives nothing until it is bound. It is bound
+	// only after the BPF filter is attached.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, err

@@ -17,8 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestStartOnDevice checks that a machine on a bridged network gets its address on its own tap
-// device, which has no server address, and cannot get another machine's address there.
+// TestStartOnDevice checks that a machine on a bridged network gets its address by DHCP on its own
+// tap device, even though the host has no IP address on that device. The machine cannot get another
+// machine's address there.
 func TestStartOnDevice(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	tap := layout.TapName("web", mac)

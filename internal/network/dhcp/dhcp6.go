@@ -58,8 +58,8 @@ func Start6(now func() layout.Network) (io.Closer, error) {
 		return errors.Join(c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), bridge.Name) }), err)
 	}}
 	// Send replies from the DHCPv6 server port, because guest firewalls accept them from that port.
-	// The IPv6 zone is the interface index instead of the name, because Go caches interface names
-	// for a minute and a network's bridge may be recreated.
+	// Use the interface index instead of the name as the IPv6 zone: Go caches the mapping from name
+	// to index for a minute, and that mapping is stale if the network's bridge is recreated.
 	at := net.UDPAddr{IP: ipam.LinkLocalGateway.AsSlice(), Port: dhcpv6.DefaultServerPort, Zone: strconv.Itoa(bridge.Index)}
 	if s.replies, err = here.ListenPacket(context.Background(), "udp6", at.String()); err != nil {
 		return nil, err
@@ -109,7 +109,8 @@ func (s *service6) serve() {
 }
 
 // replyTo6 returns the reply to the machine with the given MAC address, or nil if there should be
-// none. gateway is the MAC address for the server's DUID, and is the same on all servers.
+// none. gateway is the MAC address from which the DHCPv6 server's identifier (DUID) is built. It is
+// the same on all of the cluster's servers.
 func replyTo6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.Message) *dhcpv6.Message {
 	machines := n.LocalMembers()
 	i := slices.IndexFunc(machines, func(one layout.Member) bool { return one.MAC == mac })

@@ -27,7 +27,8 @@ func shop6() layout.Network {
 func TestAnswer6(t *testing.T) {
 	gateway, other := net.HardwareAddr{2, 0, 0, 0, 0, 1}, net.HardwareAddr{2, 0, 0, 0, 0, 2}
 	asks := func(kind dhcpv6.MessageType, more ...dhcpv6.Modifier) *dhcpv6.Message {
-		// The DUID contains a MAC address that is not the machine's.
+		// Build the client identifier (DUID) from a MAC address that is not the machine's, because
+		// the server must not rely on the DUID.
 		m, err := dhcpv6.NewSolicit(other, more...)
 		if err != nil {
 			t.Fatal(err)

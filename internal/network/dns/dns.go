@@ -140,8 +140,9 @@ func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 	return reply
 }
 
-// lookUp returns the records for a name. known reports whether the network is authoritative for the
-// name. A known name with nil records does not exist.
+// lookUp returns the DNS records for a name. The result named known reports whether this network's
+// DNS server is authoritative for the name. If known is true and records is nil, the name does not
+// exist.
 func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	zone := n.Name + "." + dhcp.Domain + "."
 	if a, ok := parseReverseName(name); ok {

@@ -58,8 +58,8 @@ func (s *slots) release(workload string) {
 }
 
 // workloadAt returns the name of the machine or container that has the client's address. It returns
-// "" for any unassigned address, so that such addresses share one limit: a guest can choose any
-// number of link-local addresses.
+// "" for any address that Argon has not assigned, so that all such addresses share one limit.
+// Otherwise a guest could evade its limit by using many link-local addresses.
 func workloadAt(n layout.Network, client net.Addr) string {
 	if c, ok := client.(interface{ AddrPort() netip.AddrPort }); ok {
 		ip := c.AddrPort().Addr().Unmap()

@@ -60,7 +60,8 @@ func encryptedViewFrom(from string, where map[*guest]string, peer layout.Peer) l
 	return n
 }
 
-// zeros is the payload that checkReachable sends. It occurs in no header.
+// zeros is the payload that checkReachable sends. No packet header contains this many zero bytes,
+// so a match in a packet capture must be the payload.
 var zeros = make([]byte, 100)
 
 // TestEncryptedNetwork checks that traffic between machines crosses the link between their servers

@@ -42,7 +42,7 @@ const (
 
 // Options configures a Fabric. All fields except ForwardFloatingIPs are required.
 type Options struct {
-	// ServerID marks this server's devices on the host.
+	// ServerID is used to tag the network devices that this server creates on the host.
 	ServerID string
 	// Address is this server's address, the endpoint of tunnels from other servers.
 	Address string
@@ -59,7 +59,7 @@ type Options struct {
 	// software may remove them. It is called every second.
 	Protected func() bool
 	// ForwardFloatingIPs forwards floating IP traffic to the machines in the networks. If it is
-	// nil, this host answers for no floating IP.
+	// nil, this host does not answer ARP or NDP requests for any floating IP.
 	ForwardFloatingIPs func([]layout.Network) error
 	// Serve starts the gateway services of the networks that were set up. It is retried until it
 	// succeeds.
@@ -213,8 +213,8 @@ func (f *Fabric) configure(networks []layout.Network, resync bool) {
 	if !resync && len(f.errs) == 0 && reflect.DeepEqual(networks, f.applied) {
 		return
 	}
-	// Most migrations are between two other servers. Those change only the kernel's forwarding
-	// entries.
+	// Most live migrations are between two other servers. On this server, such a migration changes
+	// only the kernel's forwarding entries.
 	remoteOnly := !resync && len(f.errs) == 0 && f.hostLock != nil && reflect.DeepEqual(localView(networks), localView(f.applied))
 	f.applied, f.served = networks, false
 	if remoteOnly {
@@ -244,7 +244,7 @@ func (f *Fabric) configure(networks []layout.Network, resync bool) {
 	}
 }
 
-// localView returns the networks reduced to their members on this server.
+// localView returns a copy of the networks that lists only the machine interfaces on this server.
 func localView(networks []layout.Network) []layout.Network {
 	networks = slices.Clone(networks)
 	for i, n := range networks {
@@ -293,9 +293,9 @@ func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error)
 	return tap, err
 }
 
-// Veth creates the veth pair for an app instance's interface, and returns the device name that the
-// peer end has on the host. The container takes over the peer end, and the pair is deleted with the
-// container.
+// Veth creates the veth pair for an app instance's interface. It returns the name of the
+// container's end, which is still in the host's network namespace. The container takes over that
+// end, and the pair is deleted with the container.
 func (f *Fabric) Veth(networkID, instanceID, mac string) (end string, err error) {
 	end = layout.VethPeerName(instanceID, mac)
 	for deadline := time.Now().Add(vethCleanupTimeout); ; time.Sleep(vethCleanupTimeout / 100) {
@@ -310,8 +310,8 @@ func (f *Fabric) Veth(networkID, instanceID, mac string) (end string, err error)
 // it does asynchronously.
 const vethCleanupTimeout = 2 * time.Second
 
-// DeleteVeth removes a veth pair whose peer end no container has taken. A pair that was taken is
-// deleted with its container.
+// DeleteVeth removes a veth pair whose container end was never moved into a container. If that end
+// was moved, the pair is deleted with the container instead.
 func (f *Fabric) DeleteVeth(end string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -16,14 +16,15 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file makes the host answer for the floating IPs of its machines.
+// This file makes the host answer ARP and NDP requests for the floating IPs of its machines.
 //
 // Linux answers ARP for an address on any of its devices. A floating IP is therefore assigned to
-// its machine's tap device, so that it disappears with the guest, however the guest is stopped.
-// IPv6 also needs a proxy NDP entry on the bridge; see floatingip6.go.
+// its machine's tap device, so that the address disappears with the guest, no matter how the guest
+// is stopped. IPv6 also needs a proxy NDP entry on the bridge; see floatingip6.go.
 
-// announcements is the number of times that a newly acquired address is announced. A neighbour that
-// misses one announcement would keep using the old server for a while.
+// announcements is the number of times that a newly acquired floating IP is announced to the LAN.
+// The announcement is repeated because a neighbour that missed it would keep sending to the old
+// server for a while.
 const announcements = 3
 
 // tapAddress is a floating IP on a guest's tap device.
@@ -32,8 +33,8 @@ type tapAddress struct {
 	ip     netip.Addr
 }
 
-// ReleaseStaleIPs immediately stops answering for the floating IPs that are no longer assigned to
-// this host.
+// ReleaseStaleIPs immediately stops answering ARP and NDP requests for the floating IPs that are no
+// longer assigned to this host.
 func (f *Fabric) ReleaseStaleIPs() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -59,8 +60,8 @@ func (f *Fabric) announce() {
 	}
 }
 
-// syncFloatingIPs makes this host answer for exactly the networks' floating IPs. The caller holds
-// mu.
+// syncFloatingIPs makes this host answer ARP and NDP requests for the floating IPs of the given
+// networks, and for no others. The caller holds mu.
 func (f *Fabric) syncFloatingIPs(networks []layout.Network) error {
 	if f.opts.ForwardFloatingIPs == nil {
 		return nil
@@ -150,8 +151,8 @@ func tapAddr(ip netip.Addr) *netlink.Addr {
 	return a
 }
 
-// bridgeFor returns the bridge on which a floating IP is answered, or an error if this host has no
-// return route for its traffic.
+// bridgeFor returns the bridge on which this host answers ARP or NDP requests for a floating IP. It
+// returns an error if this host has no return route for that address's traffic.
 func (k *kernel) bridgeFor(a layout.FloatingIP) (netlink.Link, error) {
 	bridge, err := k.handle.LinkByName(a.Bridge)
 	if err != nil {

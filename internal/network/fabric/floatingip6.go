@@ -26,8 +26,8 @@ import (
 // proxied marks Argon's proxy NDP entries, to distinguish them from any others on the host.
 const proxied = netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED
 
-// removeStaleProxies deletes Argon's proxy NDP entries for addresses that are not in the set here,
-// and returns the addresses whose entries remain.
+// removeStaleProxies deletes Argon's proxy NDP entries, except those for the addresses in the given
+// set. It returns the addresses whose entries remain.
 func (k *kernel) removeStaleProxies(here map[netip.Addr]bool) (remaining map[netip.Addr]bool, err error) {
 	list, err := retryDump(func() ([][]byte, error) {
 		ask := nl.NewNetlinkRequest(unix.RTM_GETNEIGH, unix.NLM_F_DUMP)

@@ -76,7 +76,8 @@ func join(h *networktest.Host, port, bridge string) {
 	})
 }
 
-// applyOn applies the network on a server. here selects whether the machine is local to it.
+// applyOn applies the network configuration on a server. The boolean argument selects whether the
+// machine runs on that server.
 func (o *floatingIPEnv) applyOn(server int, here bool) {
 	n := layout.Network{ID: "shop", Name: "shop", Number: 1, NAT: true, Subnets: []netip.Prefix{o.subnet}}
 	m, tap := o.machine.Member, layout.TapName(o.machine.Machine, o.machine.MAC)
@@ -235,8 +236,8 @@ func testFollowsMachine(t *testing.T, o *floatingIPEnv) {
 	o.wantResponder(-1, "after the machine stops")
 }
 
-// TestFloatingIPAfterAbortedMigration checks that a server answers for the address again if the
-// machine stays after all, even though the networks are unchanged.
+// TestFloatingIPAfterAbortedMigration checks that the source server answers for a floating IP again
+// after the machine's migration is aborted, even though the network configuration has not changed.
 func TestFloatingIPAfterAbortedMigration(t *testing.T) {
 	o := newFloatingIPEnv(t)
 	o.startOn(0)

@@ -151,8 +151,9 @@ func (k *kernel) network(links map[string]netlink.Link, n layout.Network) error 
 	return k.syncEntries(links, n)
 }
 
-// syncEntries installs a network's FDB and neighbour entries. If an earlier version of the network
-// is already synced, the cost is proportional to the change.
+// syncEntries installs a network's FDB and neighbour entries. If the entries for an earlier version
+// of the network are already installed, the cost is proportional to the differences between the two
+// versions.
 func (k *kernel) syncEntries(links map[string]netlink.Link, n layout.Network) error {
 	were, are, incremental := n.Since(k.synced[n.ID])
 	delete(k.synced, n.ID) // restored on success
@@ -256,8 +257,8 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 	return l, errors.Join(k.handle.LinkSetMaster(l, bridge), k.handle.LinkSetLearning(l, false), k.handle.LinkSetFlood(l, false), k.handle.LinkSetBrNeighSuppress(l, true))
 }
 
-// attachTaps attaches the guests' devices to their network's bridge. It calls set on each port
-// before the port forwards packets.
+// attachTaps attaches the guests' devices to their network's bridge. It calls the set callback on
+// each bridge port before that port starts to forward packets.
 func (k *kernel) attachTaps(links map[string]netlink.Link, bridge netlink.Link, n layout.Network, mtu int, set func(port netlink.Link) error) error {
 	for _, m := range n.LocalMembers() {
 		tap := links[m.Tap]
@@ -422,7 +423,7 @@ func createVeth(name, end, mac string) error {
 
 var errVethInUse = errors.New("network device is in use: the previous container has not exited yet")
 
-// deleteVeth deletes a veth pair if no container has taken its peer end.
+// deleteVeth deletes a veth pair, unless its container end has been moved into a container.
 func deleteVeth(end string) error {
 	old, err := netlink.LinkByName(end)
 	if err != nil {

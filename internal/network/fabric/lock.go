@@ -11,9 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// routedThroughTunnel reports whether other servers may route outside traffic into the network's
-// tunnel: for a firewall rule that admits it, or for a floating IP during a live migration. Such
-// frames have the gateway's source MAC address, which a locked port drops.
+// routedThroughTunnel reports whether other servers may route external traffic into the network's
+// VXLAN tunnel. They do so if a firewall rule admits that traffic, or for a floating IP during a
+// live migration. Such frames have the gateway's source MAC address, so the tunnel's bridge port
+// would drop them if it were locked (see setLocked).
 func routedThroughTunnel(n layout.Network) bool {
 	return len(n.FloatingIPs) > 0 || slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Allow && !r.Out })
 }

@@ -42,8 +42,8 @@ func largeNetworkState(machines int) *catalog.State {
 	return st
 }
 
-// BenchmarkMoved measures how long a server takes to apply one machine's migration in a large
-// network, either between two other servers or to and from itself.
+// BenchmarkMoved measures how long a server takes to update a large network after one machine
+// migrates. The machine moves either between two other servers, or to and from the measured server.
 func BenchmarkMoved(b *testing.B) {
 	const machines = 100_000
 	for where, to := range map[string]string{"elsewhere": "s2", "here": "s0"} {

@@ -82,8 +82,9 @@ func TestClear(t *testing.T) {
 	s.Do(again.Clear) // nothing is left to remove
 }
 
-// TestServeFailure checks that the networks are not reconfigured when their gateway services fail
-// to start, for example because a port is in use, nor for catalog changes that affect no network.
+// TestServeFailure checks two cases that must not reconfigure the networks: a gateway service that
+// fails to start, for example because its port is in use, and a catalog change that affects no
+// network.
 func TestServeFailure(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	var made, served atomic.Int32

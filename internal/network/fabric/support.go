@@ -52,8 +52,8 @@ func tryNetwork(protect func([]layout.Network) error) error {
 	subnet := netip.MustParsePrefix("10.0.0.0/24")
 	trial := layout.Network{
 		ID: "n", Name: "trial", Number: 1, NAT: true, Subnets: []netip.Prefix{subnet},
-		// Include a rule, so that a host that cannot enforce firewall rules is detected before a
-		// user creates one.
+		// Include a firewall rule in the trial network, so that a host that cannot enforce rules is
+		// detected before an operator creates a real rule.
 		Rules: []layout.Rule{{Taps: []string{layout.TapName("trial", "")}, Peers: []netip.Prefix{subnet}, Protocols: []byte{unix.IPPROTO_UDP}, Ports: []layout.Ports{{First: 1, Last: 2}}}},
 	}
 	if HasIPv6() {

@@ -19,7 +19,8 @@ type compiledRule struct {
 	rule string
 	// taps lists the devices of the machines that send or receive the packets.
 	taps []string
-	// machines holds those machines' addresses, for chains that run before a packet reaches a tap.
+	// machines holds the addresses of the machines that the rule applies to. It is used in nftables
+	// chains that run before a packet reaches a tap device.
 	machines []span
 	// peers holds the remote addresses, all of one family. Empty means any address.
 	peers []span
@@ -110,9 +111,9 @@ func spansContain(list []span, value []byte) bool {
 	})
 }
 
-// inboundAllowRules returns the rules that admit external traffic to a network's machines on any
-// server, because packets may arrive through another server. Deny rules are evaluated on the
-// machine's own server.
+// inboundAllowRules returns the rules that admit external traffic to a network's machines. The
+// rules cover machines on every server, because a packet may enter the network here on its way to
+// another server. Deny rules are left to the server that runs the machine.
 func inboundAllowRules(n layout.Network, size int) (list []compiledRule) {
 	for _, r := range n.Rules {
 		if r.Out || !r.Allow || n.Isolated || n.LAN != "" {

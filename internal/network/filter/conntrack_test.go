@@ -21,7 +21,8 @@ func TestOneWorkloadCannotFillConntrack(t *testing.T) {
 	if !reaches(t, w.machine, webAddress, externalAddress+":80") { // resolves the neighbours
 		t.Fatal("the workload cannot connect")
 	}
-	// The second round shows that the counts outlast a replacement of the other tables.
+	// Run twice. The second round shows that the connection counts survive when the other nftables
+	// tables are replaced.
 	for round := range 2 {
 		w.apply()
 		w.server.Do(func() error { return limitConnections(limit) })

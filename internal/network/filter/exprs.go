@@ -72,8 +72,8 @@ func not(w exprs) exprs {
 	return append(rest, &c)
 }
 
-// from and to match a prefix of the input or output device's name. A trailing zero byte makes the
-// match exact.
+// The functions named from and to match a prefix of the name of the input device and the output
+// device, respectively. A trailing zero byte in name makes the match exact.
 func from(name string) exprs {
 	return exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, equals([]byte(name))}
 }
@@ -161,9 +161,9 @@ func conntrackBits(what expr.CtKey, bits uint32) exprs {
 	}
 }
 
-// overByteRate matches traffic above rate bytes per second. The unused part of the last second may
-// be sent as a burst. The rate is capped, because kernels reject values that overflow their
-// arithmetic.
+// overByteRate matches traffic above rate bytes per second. Any allowance left unused in the last
+// second may be sent as a burst. The rate is capped, because kernels reject values that overflow
+// their arithmetic.
 func overByteRate(rate uint64) exprs {
 	rate = min(rate, 16<<30)
 	return exprs{&expr.Limit{Type: expr.LimitTypePktBytes, Rate: rate, Over: true, Unit: expr.LimitTimeSecond, Burst: layout.Burst(rate)}}
@@ -172,8 +172,8 @@ func overByteRate(rate uint64) exprs {
 // nicIn matches if the pair of input device and source MAC address is in the set.
 func nicIn(of *nftables.Set) exprs { return tupleIn(of, packetField{linkHeader, 6, 6}) }
 
-// ownsAddress matches if the input device, with the MAC and IP addresses at the given offsets, is
-// in the set.
+// ownsAddress matches a packet that uses its sender's own addresses: the set must contain the
+// combination of the input device and the MAC and IP addresses at the given offsets.
 func ownsAddress(own *nftables.Set, macIn expr.PayloadBase, macAt, ipAt uint32) exprs {
 	return tupleIn(own, packetField{macIn, macAt, 6}, packetField{networkHeader, ipAt, 4})
 }

@@ -57,7 +57,8 @@ func newTestbed(t *testing.T) *testbed {
 			}
 			err = errors.Join(err, failed)
 		}
-		// Container hosts enable this. Not every kernel supports it.
+		// Enable br_netfilter, as hosts that run containers do. Ignore the error, because not every
+		// kernel supports it.
 		_ = os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-iptables", []byte("1"), 0)
 		a, _ := netlink.ParseAddr("10.7.0.1/24")
 		if err == nil {

@@ -14,10 +14,11 @@ import (
 // This file enforces the firewall's rules (compile.go) on packets that leave or enter a machine's
 // device, whether through a bridge, from a tunnel or from this host.
 //
-// Rules apply to packets that start a flow. Kernel connection tracking is unsuitable, because few
-// kernels support it for bridges and its state does not migrate with a machine. A TCP segment shows
-// by its flags whether it opens a connection. UDP flows are tracked in a set; after a migration, a
-// machine receives replies again as soon as it has sent a packet.
+// Rules apply only to packets that start a flow. Kernel connection tracking is not used to identify
+// those packets, because few kernels support it for bridges and its state does not migrate with a
+// machine. For TCP, a segment's flags show whether it opens a connection. UDP flows are tracked in
+// an nftables set. That set does not migrate either, but a migrated machine receives replies again
+// as soon as it has sent a packet.
 
 // firewallTable is the nftables table for firewall rules. Unlike the other tables, it is flushed
 // instead of recreated when the rules change, because it holds the sets of tracked UDP flows.
@@ -144,8 +145,9 @@ func acceptNonInitial() []exprs {
 	)
 	list := []exprs{
 		join(not(etherType(ipv4.etherType)), not(etherType(ipv6.etherType)), accept),
-		// Later fragments are useless without the first, so they may pass. The exception is a
-		// fragment that overlaps the TCP header, which could rewrite its flags (RFC 1858).
+		// Fragments after the first may pass, because they cannot be reassembled if the firewall
+		// drops the first. The exception is a fragment that overlaps the TCP header, which could
+		// rewrite its flags (RFC 1858).
 		join(etherType(ipv4.etherType), protocol(tcp), fragment4(), exprs{equals([]byte{0, 1})}, drop),
 		join(etherType(ipv6.etherType), protocol(tcp), fragment6(), exprs{equals([]byte{0, 8})}, drop),
 		join(etherType(ipv4.etherType), fragment4(), not(exprs{equals([]byte{0, 0})}), accept),
@@ -184,8 +186,8 @@ func fragment6() exprs {
 	}
 }
 
-// deviceIn matches if the machine's device is in the set taps. If none is true, the match is
-// inverted.
+// deviceIn matches if the machine's device is in the given set of tap devices. If the boolean
+// argument is true, it matches if the device is not in the set.
 func (d direction) deviceIn(taps *nftables.Set, none bool) exprs {
 	return exprs{
 		&expr.Meta{Key: d.device, Register: 1},
@@ -272,7 +274,8 @@ func (s *setBuilder) addressIn(list []span, at uint32) exprs {
 	return join(etherType(v.etherType), addressInSet(s.spans(v.address, list), at, v.size))
 }
 
-// conditions returns a rule's match conditions, except for the machines that it applies to.
+// conditions returns a rule's match conditions. It omits the condition that selects the machines to
+// which the rule applies.
 func (s *setBuilder) conditions(j compiledRule, out bool) (all exprs) {
 	if len(j.peers) > 0 {
 		at := versionOf(j.peers).source

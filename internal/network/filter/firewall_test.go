@@ -190,7 +190,8 @@ func listenUDP(t *testing.T, h *networktest.Host, at string) udpEndpoint {
 	return udpEndpoint{conn, t}
 }
 
-// reach reports whether a datagram from l arrives at to in time.
+// reach reports whether a datagram sent from this endpoint arrives at the given endpoint before the
+// timeout.
 func (l udpEndpoint) reach(to udpEndpoint, within time.Duration) bool {
 	l.t.Helper()
 	if _, err := l.WriteTo([]byte("x"), to.LocalAddr()); err != nil {

@@ -21,9 +21,9 @@ const floatingIPTable = "argon_addresses"
 
 var floatingIPFamilies = []nftables.TableFamily{nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}
 
-// FloatingIPs forwards this server's floating IPs, and lets the server answer for them only while
-// it holds its lease. The kernel enforces the expiry, even if the daemon has died. FloatingIPs is
-// safe for concurrent use.
+// FloatingIPs forwards traffic for this server's floating IPs, and lets the server answer ARP and
+// NDP requests for them only while the server holds its lease. The kernel enforces the lease's
+// expiry, even if the daemon has died. FloatingIPs is safe for concurrent use.
 type FloatingIPs struct {
 	now func() time.Duration
 
@@ -104,13 +104,14 @@ func floatingIPTablesExist() bool {
 	return true
 }
 
-// Extend sets the lease's expiry time. It never moves the expiry back.
+// Extend sets the lease's expiry time, unless the current expiry is later.
 func (a *FloatingIPs) Extend(until time.Duration) error {
 	return a.setExpiry(until, func(old time.Duration) bool { return until > old })
 }
 
-// Limit moves the lease's expiry back to until if the current expiry is later. It is used when a
-// shorter lease follows a long one. An expiry set by an earlier daemon is assumed to be later.
+// Limit shortens the lease so that it expires no later than the given time. It is used when a
+// shorter lease follows a long one. If an earlier daemon set the current expiry, Limit assumes that
+// it must be shortened.
 func (a *FloatingIPs) Limit(until time.Duration) error {
 	return a.setExpiry(until, func(old time.Duration) bool { return old == 0 || until < old })
 }
@@ -135,8 +136,9 @@ func (a *FloatingIPs) syncLease() error {
 		return fmt.Errorf("floating IPs: open nftables connection: %w", err)
 	}
 	set := leaseSet(&nftables.Table{Family: nftables.TableFamilyBridge, Name: floatingIPTable})
-	// Not all kernels update the timeout of an existing element, and deleting a missing element
-	// fails. So add, delete, and add again.
+	// Replace the set element to reset its timeout, because not all kernels update the timeout of
+	// an existing element. Deleting a missing element fails, so add the element first, then delete
+	// it and add it again.
 	err = errors.Join(c.SetAddElements(set, []nftables.SetElement{{Key: leaseKey, Timeout: time.Hour}}), c.SetDeleteElements(set, []nftables.SetElement{{Key: leaseKey}}))
 	left := a.leaseElements()
 	if left != nil {
@@ -167,9 +169,10 @@ func (a *FloatingIPs) leaseElements() []nftables.SetElement {
 	return nil
 }
 
-// addFenceRules adds rules that take effect when the lease expires, at which point another server
-// may answer for the floating IPs. The rules drop traffic to the floating IPs, and any outgoing
-// packet that claims one of them. They use the bridge family, which sees both ARP and IP.
+// addFenceRules adds rules that take effect when this server's lease expires, at which point
+// another server may take over the floating IPs. The rules drop traffic to the floating IPs, and
+// any outgoing packet that claims one of those addresses. They use the nftables bridge family,
+// which sees both ARP and IP.
 func (a *FloatingIPs) addFenceRules(c *nftables.Conn, t *nftables.Table, list []layout.FloatingIP) error {
 	lease := leaseSet(t)
 	ours4, err4 := setOf(c, t, ipv4, "addresses", list, externalIP)

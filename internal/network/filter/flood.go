@@ -27,9 +27,9 @@ const (
 )
 
 // floodRules returns rules that rate-limit a workload's ARP and neighbour discovery (RFC 4861), its
-// DHCP requests and router solicitations, and its DNS queries to the gateway. The unmanaged
-// condition matches NICs on bridged networks with unmanaged addresses. DHCP is not limited there,
-// because the workload may be that network's DHCP server or relay.
+// DHCP requests and router solicitations, and its DNS queries to the gateway. The argument named
+// unmanaged matches NICs on bridged networks whose addresses Argon does not assign. DHCP is not
+// limited on those NICs, because the workload may be that network's DHCP server or relay.
 func floodRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged exprs) ([]exprs, error) {
 	tooManyARP, errARP := overRate(c, t, "asked", arpPerSecond, arpBurst)
 	tooManyDHCP, errDHCP := overRate(c, t, "dhcp_rate", dhcpPerSecond, dhcpBurst)

@@ -86,8 +86,8 @@ func ndpRules(own, nics *nftables.Set) (list []exprs) {
 	for _, kind := range []byte{neighbourSolicitation, neighbourAdvertisement} {
 		list = append(list, join(icmp6Type(kind), not(nextHeader(icmp6)), drop))
 	}
-	// A solicitation from the unspecified address is duplicate address detection, and claims its
-	// target (RFC 4862).
+	// A neighbour solicitation from the unspecified address is a duplicate address detection probe
+	// (RFC 4862). With it, the sender claims the target address as its own.
 	wants := join(icmp6Type(neighbourSolicitation), addressIs(netip.IPv6Unspecified(), source6))
 	for _, takes := range []exprs{icmp6Type(neighbourAdvertisement), wants} {
 		list = append(list,

@@ -139,8 +139,8 @@ func (v ipVersion) floatingIPs(list []layout.FloatingIP) (own []layout.FloatingI
 	return own
 }
 
-// setOf adds an nftables set with one address for each floating IP in list. The function end
-// selects the address: either the floating IP or its machine's address.
+// setOf adds an nftables set with one address for each floating IP in list. The callback argument
+// selects which address to add: either the floating IP or its machine's address.
 func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list []layout.FloatingIP, end func(layout.FloatingIP) netip.Addr) (*nftables.Set, error) {
 	set := &nftables.Set{Table: t, Name: name, KeyType: v.address}
 	var all []nftables.SetElement
@@ -150,14 +150,14 @@ func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list [
 	return set, c.AddSet(set, all)
 }
 
-// natMaps holds the nftables maps for floating IP NAT. in and inPort map a floating IP to its
-// machine's address. out and outPort map an outgoing bridge and a machine address back to the
-// floating IP. The maps whose names end in Port are for floating IPs that forward only listed
-// ports. ours is the set of all floating IPs.
+// natMaps holds the nftables maps for floating IP NAT. The fields "in" and "inPort" map a floating
+// IP to its machine's address. The fields "out" and "outPort" map an outgoing bridge and a machine
+// address back to the floating IP. The maps whose names end in Port are for floating IPs that
+// forward only listed ports. The field "ours" is the set of all floating IPs.
 //
-// arriving and arrivingPort are like in and inPort, but their keys also include the bridge. Feeding
-// the result of one lookup into another would have the same effect, but nft 1.0.6 aborts when it
-// lists such a rule.
+// The fields "arriving" and "arrivingPort" are like "in" and "inPort", but their keys also include
+// the bridge. Feeding the result of one lookup into another would have the same effect, but nft
+// 1.0.6 aborts when it lists such a rule.
 type natMaps struct{ in, inPort, arriving, arrivingPort, out, outPort, ours *nftables.Set }
 
 func newNATMaps(c *nftables.Conn, t *nftables.Table, v ipVersion, list []layout.FloatingIP) (natMaps, error) {
@@ -224,8 +224,8 @@ var (
 	loadInputDevice  = exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: keyDevice}}
 	loadOutputDevice = exprs{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: keyDevice}}
 	// loadRouteDevice loads the output device with a FIB lookup, ahead of the routing decision. The
-	// device is needed that early because a packet cannot be exempted from connection tracking once
-	// it is tracked.
+	// device is needed that early in order to exempt the packet from connection tracking, which is
+	// possible only before the packet has been tracked.
 	loadRouteDevice = exprs{&expr.Fib{Register: keyDevice, ResultOIFNAME: true, FlagDADDR: true}}
 )
 

@@ -40,10 +40,10 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 	return nil
 }
 
-// dropForgedFrames adds rules that drop frames from a VXLAN device that no server would have sent.
-// Servers tunnel only unicast frames addressed to a workload, so any broadcast frame, multicast
-// frame or frame for the gateway is forged. An attacker therefore has to know a workload's MAC
-// address.
+// dropForgedFrames adds rules that drop forged frames arriving from a VXLAN device. Servers tunnel
+// only unicast frames addressed to a workload, so any broadcast frame, multicast frame or frame for
+// the gateway must be forged. With these rules, an attacker can inject a frame only by knowing a
+// workload's MAC address.
 func dropForgedFrames(c *nftables.Conn, t *nftables.Table) {
 	groupBit := []byte{1, 0, 0, 0, 0, 0}
 	multicast := join(masked(linkHeader, 0, groupBit), exprs{equals(groupBit)})
@@ -52,7 +52,7 @@ func dropForgedFrames(c *nftables.Conn, t *nftables.Table) {
 }
 
 // wrongDestination returns rules for an inet table that drop packets whose destination is not the
-// address local.
+// given address.
 func wrongDestination(local netip.Addr) []exprs {
 	if !local.IsValid() {
 		return nil

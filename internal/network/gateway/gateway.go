@@ -46,8 +46,8 @@ func New(begin StartFunc) *Set {
 	return NewPerDevice(layout.Network.Gateways, func(_ string, now func() layout.Network) (io.Closer, error) { return begin(now) })
 }
 
-// NewPerDevice returns an empty Set that runs a service on each device that devices returns for a
-// network.
+// NewPerDevice returns an empty Set that runs one service per device. The devices callback lists
+// the devices to serve for a network.
 func NewPerDevice(devices func(layout.Network) []string, begin DeviceStartFunc) *Set {
 	return &Set{devices: devices, start: begin, services: map[serviceKey]*running{}}
 }

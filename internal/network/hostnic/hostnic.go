@@ -1,12 +1,12 @@
 // Package hostnic puts a host's NICs into bridges, so that machines can join the network that the
 // server itself is on.
 //
-// It moves a NIC's addresses and routes to a bridge and back, and rolls back if that cuts the
-// server off. Machines, and bridges created by others, are handled by package fabric.
+// It moves a NIC's addresses and routes to a bridge and back, and rolls back if that disconnects
+// the server. Package fabric attaches the machines, and handles bridges that Argon did not create.
 //
 // plan.go computes the steps, kernel.go executes them, probe.go checks connectivity, and this file
-// decides when. The kernel holds the only record of the addresses. A state file lists the NICs that
-// should have a bridge, because bridges do not survive a reboot.
+// decides when. The addresses are recorded only in the kernel. Bridges do not survive a reboot, so
+// a state file lists the NICs that should have one.
 package hostnic
 
 import (
@@ -28,8 +28,8 @@ import (
 )
 
 const (
-	// checkInterval is how often a bridged NIC is checked for addresses, which the host's network
-	// manager may assign to it again.
+	// checkInterval is how often a bridged NIC is checked for addresses. The host's network manager
+	// may assign an address to the NIC again after it was moved to the bridge.
 	checkInterval = 10 * time.Second
 	// retryDelay is the delay before another attempt to bridge a NIC. Each attempt may briefly cut
 	// the server off.
@@ -66,8 +66,8 @@ type NICs struct {
 // nicRecord is the persistent state of a NIC that has a bridge, or is about to get one.
 type nicRecord struct {
 	Bridge string `json:"bridge"`
-	// Trial is true until connectivity through the new bridge is confirmed. A daemon that finds it
-	// set rolls the change back.
+	// Trial is true until connectivity through the new bridge is confirmed. If Trial is still true
+	// when the daemon starts, the daemon rolls the change back.
 	Trial  bool     `json:"trial,omitempty"`
 	Others []string `json:"others,omitempty"`
 }

@@ -20,7 +20,8 @@ type kernel struct {
 	handle *netlink.Handle
 	nic    string
 	bridge string
-	// mark is the bridge's alias. A bridge with the same name and another alias is not ours.
+	// mark is the interface alias that identifies the bridge as created by Argon. A bridge with the
+	// same name and a different alias belongs to someone else.
 	mark string
 }
 
@@ -139,9 +140,9 @@ func (k kernel) do(s Step) error {
 	return nil
 }
 
-// permanentAddr returns a copy of an address, without its lifetime, for use on another device. The
-// client that leased the address does not know about that device, so it would not renew the address
-// there.
+// permanentAddr returns a copy of an address with no expiry time, for use on another device. The
+// copy must not expire, because the DHCP client that leased the address does not know about that
+// device and would not renew the address there.
 func permanentAddr(a netlink.Addr) *netlink.Addr {
 	b := &netlink.Addr{IPNet: a.IPNet, Peer: a.Peer, Broadcast: a.Broadcast, Scope: a.Scope}
 	if a.IP.To4() == nil {

@@ -38,7 +38,8 @@ func List(own netip.Addr) ([]NIC, error) {
 	return selectNICs(links, on, own), nil
 }
 
-// selectNICs picks the NICs from all devices. on holds each device's addresses, by index.
+// selectNICs returns the devices in links that are NICs. The map argument holds each device's
+// addresses, by interface index.
 func selectNICs(links []netlink.Link, on map[int][]netip.Addr, own netip.Addr) (list []NIC) {
 	bridges := map[int]bool{}
 	for _, l := range links {

@@ -89,7 +89,8 @@ func move(h Host, from, to Location) (steps []Step) {
 			steps = append(steps, Step{Verb: AddAddress, At: to, Address: a})
 		}
 	}
-	// A gateway must be reachable before a route can use it.
+	// Move directly connected routes first, because a gateway must be reachable before a route can
+	// use it.
 	for _, direct := range []bool{true, false} {
 		for _, r := range h.Configs[from].Routes {
 			if (r.Gw == nil) == direct {

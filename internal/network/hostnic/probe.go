@@ -22,8 +22,9 @@ const (
 	timeout = 2 * time.Second
 )
 
-// findProbes returns probes for the servers that respond at the given addresses or, if none does,
-// for the routers that respond. If the result is empty, there is no connectivity to lose.
+// findProbes returns a connectivity probe for each of the given server addresses that responds now.
+// If no server responds, it returns probes for the routers that respond instead. An empty result
+// means that the host has no connectivity that a change could break.
 func (k kernel) findProbes(ctx context.Context, servers []string, h Host) (list []func(context.Context) bool) {
 	for _, at := range servers[:min(len(servers), maxCandidates)] {
 		answers := func(ctx context.Context) bool { return connects(ctx, at) }
@@ -62,7 +63,7 @@ func anyProbeSucceeds(ctx context.Context, list []func(context.Context) bool) bo
 	return true
 }
 
-// connects reports whether a TCP connection to at succeeds.
+// connects reports whether a TCP connection to the given address succeeds.
 func connects(ctx context.Context, at string) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

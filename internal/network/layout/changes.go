@@ -14,8 +14,9 @@ import (
 // Change holds a machine's old and new records. A record is nil if the machine did not exist.
 type Change struct{ Old, New *argonv1.Machine }
 
-// ChangedBy reports whether a change to a machine may affect a server's networks. was and is are
-// the old and new records, or nil. Most changes to a machine are irrelevant to networking.
+// ChangedBy reports whether a change to a machine may affect a server's networks. The last two
+// arguments are the machine's old and new records, and either may be nil. Most changes to a machine
+// are irrelevant to networking.
 func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 	near := func(m *argonv1.Machine) bool {
 		return onServer(m, serverID) || slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool {
@@ -50,10 +51,10 @@ func networkFields(m *argonv1.Machine) *argonv1.Machine {
 	}
 }
 
-// Update incrementally recomputes the result of Of. list is the previous result, and since then
-// only the machines in changes, and possibly floating IPs, have changed. The cost is proportional
-// to the number of changes, which matters because every server in a network processes each
-// migration in that network.
+// Update incrementally recomputes a server's networks, as returned by [Of]. list is the previous
+// result. Since it was computed, nothing may have changed except floating IPs and the machines
+// listed in changes. The cost is proportional to the number of changes, which matters because every
+// server in a network processes each migration in that network.
 func Update(list []Network, st *catalog.State, serverID string, changes []Change) []Network {
 	var next []Network
 	for _, n := range joined(st, serverID) {

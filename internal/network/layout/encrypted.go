@@ -85,8 +85,8 @@ func tunnelEndpoint(st *catalog.State, networkID, fromID, toID string) netip.Add
 	return remote.Unmap()
 }
 
-// peers returns the other servers that have machines in an encrypted network, or are about to. A
-// server without a key is omitted, so nothing is sent to it.
+// peers returns the other servers that have machines in an encrypted network, or are about to
+// receive one. A server without a WireGuard public key is omitted, so nothing is sent to it.
 func peers(st *catalog.State, serverID string, n *argonv1.Network) []Peer {
 	if !n.GetSpec().GetOverlay().GetEncrypted() {
 		return nil

@@ -63,8 +63,9 @@ func TestEncrypted(t *testing.T) {
 	}
 }
 
-// The kernel refuses a tunnel endpoint of the other address family, and one refused entry stops a
-// whole network. Any server can put such an address into its own record.
+// A tunnel endpoint must have the same address family as this server. The kernel rejects an
+// endpoint of the other family, and one rejected entry stops the whole network. Any server could
+// cause that failure by putting such an address into its own record.
 func TestTunnelEndpointHasOwnAddressFamily(t *testing.T) {
 	for _, tt := range []struct{ own, other, want string }{
 		{"192.0.2.1", "192.0.2.2", "192.0.2.2"},

@@ -15,8 +15,8 @@ type Rule struct {
 	Name string
 	// Out is true for an egress rule, and false for an ingress rule.
 	Out, Allow bool
-	// Taps holds the devices of the local machines that the rule applies to. Addresses holds the
-	// addresses of all such machines, on any server.
+	// Taps holds the devices of the machines on this server that the rule applies to. Addresses
+	// holds the addresses of every machine that the rule applies to, on any server.
 	Taps      []string
 	Addresses []netip.Addr
 	// Peers holds the remote addresses. If Anyone is true, the rule matches any peer.
@@ -71,7 +71,8 @@ func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
 	return is
 }
 
-// addMachine adds a machine to a rule's targets or peers if the rule selects it.
+// addMachine adds a machine to the rule if the rule's selectors match it, either as a machine that
+// the rule applies to or as a remote peer.
 func (r *Rule) addMachine(s *argonv1.FirewallRuleSpec, serverID string, m *argonv1.Machine) {
 	machines, others := record.Sides(s)
 	about, peer := record.MatchesPeers(machines, m), len(others) > 0 && record.MatchesPeers(others, m)

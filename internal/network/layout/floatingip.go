@@ -39,8 +39,8 @@ type FloatingIPPort struct {
 	Number uint16
 }
 
-// addFloatingIPs adds the floating IPs of this server's machines to the networks that hold the
-// machines' own addresses.
+// addFloatingIPs adds the floating IPs of this server's machines to the networks in list. Each
+// floating IP is added to the network that contains its machine's own address.
 func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 	for m := range st.MachinesOn(serverID) {
 		comes, leaves := m.GetAssignment().GetServerId() != serverID, m.GetAssignment().GetMigration().GetId()

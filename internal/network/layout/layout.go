@@ -34,7 +34,8 @@ const MTU = 1400
 // covers 20 ms at that rate, and is at least large enough for one unsegmented (GSO) packet.
 func Burst(rate uint64) uint32 { return uint32(min(max(rate/50, 128<<10), math.MaxUint32)) }
 
-// Network is a network in which a server has machines, or is about to.
+// Network is one server's view of a network in which that server has machines or is about to
+// receive one.
 type Network struct {
 	ID, Name string
 	Number   uint32
@@ -53,10 +54,10 @@ type Network struct {
 	// other servers.
 	Encrypted bool
 	Peers     []Peer
-	// Members holds the network's interfaces on all servers: first those with a local device, then
-	// the others, each group sorted by MAC address. Updates holds newer entries that override
-	// Members. An update with an empty Machine marks a deletion. Read both through All or
-	// LocalMembers.
+	// Members holds the network's machine interfaces on all servers: first those with a device on
+	// this server, then the others, each group sorted by MAC address. Updates holds newer entries
+	// that override those in Members. An entry in Updates with an empty Machine field marks a
+	// deletion. Use the All or LocalMembers method to read the combined list.
 	Members, Updates []Member
 	// Rules holds the firewall rules in evaluation order.
 	Rules []Rule
@@ -77,8 +78,8 @@ type Member struct {
 	MAC       string
 	Addresses []netip.Addr
 	// Tap is the interface's device on this server, or empty. Local is true if the machine is
-	// assigned to this server. A machine that is migrating here has a Tap while Local is still
-	// false.
+	// assigned to this server. While a machine is migrating to this server, Tap is already set but
+	// Local is still false.
 	Tap   string
 	Local bool
 	// Rate is the machine's bandwidth limit in bytes per second in each direction, or 0 for none.

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// This file tracks a network's members. Changes are kept in a separate list of updates on top of
-// the member list, so their cost does not depend on the network's size.
+// This file tracks a network's members, which are its machine interfaces. Changes are kept in a
+// separate list of updates that overrides the member list, so the cost of a change does not depend
+// on the network's size.
 
 // maxUpdates is the number of entries in Network.Updates above which the member list is rebuilt.
 const maxUpdates = 2000
@@ -94,9 +95,9 @@ func (n *Network) addUpdates(updates map[string]Member) {
 	}
 }
 
-// Since returns the old and new entries of the interfaces that have changed since an earlier value
-// of the same network. ok is false if the two values do not share a member list, in which case
-// anything may have changed.
+// Since returns the old and new entries of the interfaces that differ between n and old, an earlier
+// version of the same network. ok is false if the two versions do not share the same Members slice,
+// in which case anything may have changed.
 func (n Network) Since(old Network) (were, are []Member, ok bool) {
 	if len(n.Members) == 0 || len(n.Members) != len(old.Members) || &n.Members[0] != &old.Members[0] {
 		return nil, nil, false

@@ -72,7 +72,8 @@ func TestUpdate(t *testing.T) {
 	})
 }
 
-// checkSince checks that applying the result of Since to one value yields the other.
+// checkSince checks that applying the changes reported by Network.Since to the older network yields
+// the newer one.
 func checkSince(t *rapid.T, from, to Network) {
 	were, are, ok := to.Since(from)
 	if !ok {

@@ -128,7 +128,8 @@ type Closed struct {
 	changed chan struct{}
 }
 
-// NewClosed returns an empty list. server returns this server's name.
+// NewClosed returns an empty list of ports that cannot be opened. The server callback returns this
+// server's name.
 func NewClosed(server func() string, events *catalog.EventQueue) *Closed {
 	return &Closed{server: server, events: events, ports: map[string]*argonv1.ClosedPort{}, changed: make(chan struct{}, 1)}
 }

@@ -14,8 +14,9 @@ import (
 
 // This file computes the device's desired configuration, as pure functions.
 
-// keepAlive is the persistent keepalive interval. The first keepalive is sent immediately, so the
-// handshake completes before a machine needs it, whichever server learns of the other first.
+// keepAlive is the persistent keepalive interval. The first keepalive is sent as soon as a peer is
+// configured, which starts the WireGuard handshake. The handshake therefore completes before a
+// machine sends traffic, no matter which of the two servers is configured first.
 const keepAlive = 25 * time.Second
 
 // peers returns the distinct peers of all networks.

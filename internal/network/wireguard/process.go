@@ -22,11 +22,12 @@ import (
 // daemon that started it. It exits when the supervisor (the daemon's parent) exits, or when its
 // device is removed.
 //
-// The process is not run as a guest, because guests may not send to other servers' tunnels and are
-// stopped when the server loses its lease.
+// The process is not run like a machine or container, because those are blocked from sending to
+// other servers' tunnels and are stopped when the server loses its lease.
 
-// backgroundEnv is the environment variable that is set for the background process but not for its
-// launcher. The launcher exits once the device exists.
+// backgroundEnv is the environment variable that distinguishes the two stages of userspace
+// WireGuard. It is unset in the launcher, which creates the device and exits, and set in the
+// background process that the launcher starts.
 const backgroundEnv = "ARGON_TUNNEL_STAYS"
 
 // Inherited file descriptors. The launcher gets only parentFD.
@@ -95,7 +96,7 @@ func runBackground(ctx context.Context, name string) error {
 	}
 	defer socket.Close()
 	ctx, end := context.WithCancel(ctx)
-	// These goroutines return at process exit at the latest.
+	// These goroutines may outlive this function, but they end when the process exits.
 	go func() {
 		defer end()
 		for {

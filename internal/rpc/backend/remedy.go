@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// WithRemedies attaches remedies to the errors of the packages that ops does not import. It returns
-// other errors, and nil, unchanged.
+// WithRemedies attaches remedies, which are suggested actions for the caller, to errors from
+// packages that package ops does not import. It returns other errors, and nil, unchanged.
 func WithRemedies(err error) error {
 	var conflict *admission.RecordError
 	switch {
@@ -36,7 +36,8 @@ func WithRemedies(err error) error {
 // Members implements ops.Members.
 type Members struct{ cluster.Admin }
 
-// Admit admits a joining server, and attaches remedies to a refusal.
+// Admit admits a joining server. If the server is refused, Admit adds suggested corrective actions
+// to the error.
 func (m Members) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	res, err := m.Admin.Admit(ctx, req)
 	return res, WithRemedies(err)

@@ -32,17 +32,18 @@ type Disk struct {
 	// peerLatency returns the service time of the fastest other disk on this server, or 0 if there
 	// is none.
 	peerLatency func() time.Duration
-	// mark is the path of a marker file whose presence records that the disk's path is a mount
-	// point. It keeps the empty directory beneath an unmounted disk from being mistaken for the
-	// disk. parent is the directory that contains both the disk's path and the marker.
+	// mark is the path of a marker file, which exists if the disk's path is supposed to be a mount
+	// point. Without the marker, the empty directory that remains when the disk is unmounted would
+	// be mistaken for the disk. parent is the directory that contains both the disk's path and the
+	// marker.
 	parent, mark string
 	// stat is the path of the device's I/O statistics, or empty if there are none.
 	stat string
 	log  *slog.Logger
 	// suspend and resume stop and restart the use of the disk's replicas.
 	suspend, resume func()
-	// hasWaiters reports whether a request is waiting for the disk and was already waiting at the
-	// previous call.
+	// hasWaiters reports whether a request has been waiting for the disk since before the previous
+	// call to hasWaiters.
 	hasWaiters func() bool
 	// used reports whether a replica store was opened on the disk.
 	used bool
@@ -119,9 +120,9 @@ func (d *Disk) RecordIOError() {
 	d.failedAt = time.Now()
 }
 
-// SetHooks registers the functions that suspend the use of the disk's replicas while it hangs and
-// resume it afterwards. owes reports whether a request is waiting for the disk and was already
-// waiting at the previous call. SetHooks must be called before Run.
+// SetHooks registers the functions that suspend the use of the disk's replicas while the disk
+// hangs, and resume it afterwards. The third callback reports whether a request has been waiting
+// for the disk since before that callback was last called. SetHooks must be called before Run.
 func (d *Disk) SetHooks(suspend, resume func(), owes func() bool) {
 	d.suspend, d.resume, d.hasWaiters, d.used = suspend, resume, owes, true
 }
@@ -129,8 +130,8 @@ func (d *Disk) SetHooks(suspend, resume func(), owes func() bool) {
 // Path returns the disk's directory.
 func (d *Disk) Path() string { return d.path }
 
-// find returns the device number of the disk's path. own reports whether it differs from the parent
-// directory's, that is, whether the path is a mount point.
+// find returns the device number of the disk's path. The boolean result reports whether the path is
+// a mount point, that is, whether its device differs from the parent directory's.
 func (d *Disk) find() (device uint64, own bool, err error) {
 	var at, above unix.Stat_t
 	if err := errors.Join(unix.Stat(d.path, &at), unix.Stat(d.parent, &above)); err != nil {
@@ -246,7 +247,8 @@ func (d *Disk) probe() error {
 			return nil
 		}
 	}
-	// Use a name that the scan for replicas deletes, so that the directory is cleaned up.
+	// Give the probe directory a name that the scan for replicas deletes, so that the directory is
+	// not left behind.
 	dir := filepath.Join(d.path, ".try")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return probeError("written", err)

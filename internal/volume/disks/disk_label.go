@@ -35,10 +35,10 @@ const (
 // Owner identifies the server that uses a set of disks.
 type Owner struct{ ClusterID, ServerID string }
 
-// Claim records which server owns the disks. It labels the listed disks, and stops using those that
-// another server has adopted. It then reattaches the disks that the catalog records for this server
-// but the list lacks, as after a restore onto a new system disk. Claim must be called before Run
-// and Add.
+// Claim records which server owns the disks. It writes a label to each disk in this server's disk
+// list, and stops using any disk that another server has adopted. It then reattaches the disks that
+// the catalog records for this server but that are missing from the list, for example after a
+// restore onto a new system disk. Claim must be called before Run and Add.
 func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -150,8 +150,9 @@ func readLabel(root string) (*argonv1.DiskLabel, error) {
 	return nil, nil
 }
 
-// describe fills in the label and the replicas found below root. It leaves both unset if root is not an
-// Argon disk. A former main disk has no label, and is recognised by its replicas.
+// describe reads the disk label and the replicas below the directory root, and stores them in the
+// response. It leaves both unset if root is not an Argon disk. A disk that used to be a server's
+// main disk has no label, and is recognised by its replicas.
 func (d *Disks) describe(root string, found *argonv1.AddDiskResponse) (err error) {
 	if found.Label, err = readLabel(root); err != nil {
 		return err
@@ -162,7 +163,8 @@ func (d *Disks) describe(root string, found *argonv1.AddDiskResponse) (err error
 	return err
 }
 
-// describeDevice is describe for a device that Argon has formatted. It does not write to the device.
+// describeDevice is like the describe method, but reads a device that Argon has formatted. It does
+// not write to the device.
 func (d *Disks) describeDevice(ctx context.Context, path, id string, found *argonv1.AddDiskResponse) error {
 	if err := os.MkdirAll(d.dir, 0o700); err != nil {
 		return err

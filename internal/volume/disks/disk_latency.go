@@ -5,9 +5,10 @@ import "time"
 // This file contains pure functions that assess a disk against its own history.
 
 // A disk is considered slow once its service time has been too high for the duration slowFor. A
-// service time is too high if it exceeds minSlowLatency, slowFactor times the disk's usual service
-// time, and slowFactor times that of the fastest other disk. The disk is considered healthy again
-// once its service time has been normal for recoverAfter.
+// service time is too high if it exceeds all three of these: minSlowLatency, the disk's usual
+// service time multiplied by slowFactor, and the fastest other disk's service time multiplied by
+// slowFactor. The disk is considered healthy again once its service time has been normal for the
+// duration recoverAfter.
 const (
 	minSlowLatency        = 200 * time.Millisecond
 	slowFactor            = 10
@@ -25,8 +26,8 @@ type latencyTracker struct {
 	recent, usual time.Duration
 	busy          float64
 	slow          bool
-	// contradictedFor is how long the measurements have contradicted the current value of the slow
-	// field.
+	// contradictedFor is how long the measurements have disagreed with the slow field: the time
+	// that a disk marked slow has been fast, or that a disk not marked slow has been slow.
 	contradictedFor time.Duration
 }
 

@@ -66,10 +66,10 @@ type diskWatch struct {
 	// (queue/iostats), the counters never change.
 	writes bool
 
-	// stalled is how long the device has had requests in flight without completing any. waited is
-	// how long a request has been waiting while the device has completed no write. waited detects a
-	// hang in which nothing is in flight, because the file system above the device rejects or holds
-	// back writes.
+	// The stalled field is how long the device has had requests in flight without completing any.
+	// The waited field is how long a request has been waiting while the device has completed no
+	// write. That second measure detects a hang in which nothing is in flight, because the file
+	// system above the device rejects or holds back writes.
 	stalled, waited time.Duration
 
 	probing bool
@@ -88,7 +88,7 @@ func (w *diskWatch) observe(now time.Time, s diskSample) {
 	w.at, w.last = now, s.counters
 }
 
-// accumulate returns t+step if on is true, and 0 otherwise.
+// accumulate returns t+step if its boolean argument is true, and 0 otherwise.
 func accumulate(t, step time.Duration, on bool) time.Duration {
 	if !on {
 		return 0

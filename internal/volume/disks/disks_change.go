@@ -101,9 +101,10 @@ func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.
 }
 
 // Add attaches the device or directory at path, which must pass Inspect. An empty device is
-// formatted with XFS, and an Argon disk keeps its replicas. recorded lists this server's disks in
-// the catalog, so that Add does not reuse their names for other disks. Add calls use before the
-// disk becomes visible, and returns the disk's state after attaching.
+// formatted with XFS, and an Argon disk keeps its replicas. The argument named recorded lists this
+// server's disks in the catalog, so that Add does not reuse their names for other disks. Add passes
+// the disk to the callback before the disk becomes visible, and returns the disk's state after
+// attaching.
 func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk, use func(*Disk)) (*argonv1.AddDiskResponse, error) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -156,7 +157,8 @@ func (d *Disks) prepare(ctx context.Context, a *diskEntry, found *argonv1.AddDis
 	if _, err := os.Stat(sysfsDir(on)); err == nil {
 		a.Hardware = hardwareOf(sysfsDir(on)).String()
 	}
-	// Inspect did not replay the file system's log, and may have seen an older state.
+	// Scan the replicas again. Inspect did not replay the file system's journal, so it may have
+	// seen an older state.
 	if found.Replicas, err = d.scanReplicas(a.volumes()); err != nil {
 		return err
 	}
@@ -224,8 +226,8 @@ func writeFileDurably(path string, data []byte) error {
 	return cmp.Or(layer.OS{}.SyncDir(dir), layer.OS{}.SyncDir(filepath.Dir(dir)))
 }
 
-// Remove deletes a disk from the disk list, calls end, and then releases the disk. For an unhealthy
-// disk, which may never respond, the last two steps run in the background.
+// Remove deletes a disk from the disk list, calls the given callback, and then releases the disk.
+// For an unhealthy disk, which may never respond, the last two steps run in the background.
 func (d *Disks) Remove(name string, end func()) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -239,7 +241,8 @@ func (d *Disks) Remove(name string, end func()) error {
 		return err
 	}
 	release := func() {
-		// A directory that another server has adopted keeps that server's label.
+		// Releasing a directory deletes its label file, so do not release a directory that another
+		// server has adopted.
 		if end(); disk.entry.Device || disk.used {
 			disk.entry.release()
 		}

@@ -25,12 +25,13 @@ type Driver interface {
 // Placement decides where a volume's data and snapshots are kept. Methods that change the volume
 // are given a copy of its record, which the caller commits together with the returned events.
 type Placement interface {
-	// Place completes the record of a new volume. A store that keeps replicas on servers calls
-	// choose, which returns up to the desired number of servers, and an error if there are fewer.
-	// Any other store sets the desired number of replicas to zero.
+	// Place completes the record of a new volume. A store that keeps replicas on servers calls the
+	// choose callback to select them. The callback returns up to the desired number of servers,
+	// together with an error if it found fewer. Any other store sets the desired number of replicas
+	// to zero.
 	Place(v *argonv1.Volume, choose func() (serverIDs []string, err error), now time.Time) error
-	// Settled reports whether planning would clearly not change a volume that has no snapshots. It
-	// must be cheap, and must not modify v.
+	// Settled reports whether the controller can skip planning for v, a volume without snapshots,
+	// because planning would clearly change nothing. It must be cheap, and must not modify v.
 	Settled(p Pass, v *argonv1.Volume) bool
 	// PlanPlacement repairs or moves the volume's data.
 	PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event
@@ -39,8 +40,9 @@ type Placement interface {
 	// PlanRemoval requests the deletion of a detached volume's data, and reports whether the data
 	// is gone, so that the record can be deleted.
 	PlanRemoval(p Pass, v *argonv1.Volume) (done bool)
-	// MaintenanceServer returns the ID of the server that attaches an unused volume for work such
-	// as a snapshot, or "" if no server can.
+	// MaintenanceServer returns the ID of the server that should attach a volume that no workload
+	// is using, in order to do work on it such as taking a snapshot. It returns "" if no server
+	// can.
 	MaintenanceServer(st *catalog.State, v *argonv1.Volume) string
 }
 
@@ -50,7 +52,8 @@ type Monitor interface {
 	Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint)
 	// Warnings lists risks that Health does not report, for the cluster's status.
 	Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint
-	// Created reports whether the creation of the volume has got as far as it can for now.
+	// Created reports whether a new volume is as complete as it can currently become, so that there
+	// is nothing more to wait for.
 	Created(st *catalog.State, v *argonv1.Volume) bool
 	// CreationWarnings lists what a new volume still lacks.
 	CreationWarnings(st *catalog.State, v *argonv1.Volume) []string
@@ -73,21 +76,24 @@ type Pass struct {
 	Scheduler
 }
 
-// Scheduler is the controller's service to a driver: server capacity and copy limits, which all
-// volumes and images share, and replanning.
+// Scheduler is the interface through which a driver calls the controller. A driver uses it to
+// request replanning, and to consult the server capacity and the limits on data copies, which all
+// volumes and images share.
 type Scheduler interface {
 	// LostPastGrace reports whether a server was removed, or has been lost for longer than the
 	// grace period. If that period is running, the volume is replanned when it ends.
 	LostPastGrace(serverID string) bool
-	// Wait has the volume replanned in the next pass.
+	// Wait asks the controller to plan the volume again in its next pass. It does not block.
 	Wait()
-	// ChooseServers returns up to count servers for new replicas of v. stay lists the servers whose
-	// replicas remain.
+	// ChooseServers returns up to count servers for new replicas of v. The last argument lists the
+	// servers that keep their existing replicas of v.
 	ChooseServers(v *argonv1.Volume, count int, stay []string) []string
-	// Throttled reports whether this pass may start no more copies from an evacuated server.
+	// Throttled reports whether this planning pass has reached its limit on new data copies from
+	// the given server, whose replicas are being evacuated.
 	Throttled(from string) bool
-	// ReserveCopy reports whether v may be copied from an evacuated server to the given servers
-	// now, and if so counts the copies against the limits. If from is "", no limit applies.
+	// ReserveCopy reports whether v may be copied now from a server that is being evacuated to the
+	// given target servers. If so, it counts the copies against the limits. If the source server ID
+	// is "", no limit applies.
 	ReserveCopy(v *argonv1.Volume, from string, to []string) bool
 }
 
@@ -97,7 +103,8 @@ type Description struct {
 	Name string
 	// Summary is the one-line description in a volume's details.
 	Summary string
-	// Limits completes "is a NAME volume, which" in the error for an unsupported operation.
+	// Limits describes the store's limitations in the error for an unsupported operation. In that
+	// message, the text follows the words "is a NAME volume, which".
 	Limits string
 }
 

@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
-// This file decides whether and where a volume's replicas let it be used.
+// This file decides, from the state of a volume's replicas, whether the volume can be used and on
+// which servers.
 
 // Created implements Driver. It does not wait for replicas on servers that are down.
 func (replicaStore) Created(st *catalog.State, v *argonv1.Volume) bool {
@@ -60,11 +61,11 @@ func (replicaStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
 	return ""
 }
 
-// awaitsReplica reports whether a never-attached volume is still waiting for a replica on a live
-// server that already has the volume's base. Such a replica is worth waiting for: it is created
-// quickly, and if the volume were attached first, it would lack that replica for longer. A replica
-// whose server is still fetching the image is not waited for, as long as another replica is in
-// sync.
+// awaitsReplica reports whether a volume that has never been attached should wait for a replica
+// that is still being created. It waits for a replica on a live server that already has the
+// volume's base: such a replica is created quickly, and attaching the volume first would delay it.
+// It does not wait for a replica whose server is still fetching the image, as long as another
+// replica is in sync.
 func awaitsReplica(st *catalog.State, v *argonv1.Volume) bool {
 	if v.GetEpoch() != 0 {
 		return false

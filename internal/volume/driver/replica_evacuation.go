@@ -11,9 +11,10 @@ import (
 
 // This file decides which replicas must leave their server or disk.
 
-// evacuationSource returns the server being evacuated if a volume needs new replicas only because
-// of an evacuation, and "" otherwise. given lists the existing replicas that do not count towards
-// the desired number, and missing is the number of new replicas needed.
+// evacuationSource returns the ID of the server that replicas are being moved off, if that
+// evacuation is the only reason that a volume needs new replicas. Otherwise it returns "". The
+// argument named given lists the existing replicas that do not count towards the desired number,
+// and missing is the number of new replicas needed.
 func (p Pass) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
 	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
 		return !p.mustEvacuate(v, r) || !record.InSync(r) || !p.working(r)
@@ -39,14 +40,14 @@ func (p Pass) badDisk(r *argonv1.Replica) bool {
 	return record.OnBadDisk(p.State.Servers.Get(r.GetServerId()), r)
 }
 
-// Evacuated reports whether replicas and image copies must leave a server, because it is being
-// evacuated or lacks the store role.
+// Evacuated reports whether replicas and image copies must be moved off a server. They must if the
+// server is being drained with the evacuate option, or if it lacks the store role.
 func Evacuated(s *argonv1.Server) bool {
 	return s.GetDrain().GetEvacuate() || record.LacksRole(s, record.RoleStore)
 }
 
-// ReplacementCopies yields the source and target server of each resync that replaces a departing
-// replica of v. It omits targets that are unavailable.
+// ReplacementCopies yields the source and target server of each resync that replaces a replica of v
+// that is being moved off its server or disk. It omits targets that are unavailable.
 func ReplacementCopies(st *catalog.State, v *argonv1.Volume) iter.Seq2[string, string] {
 	p := Pass{State: st}
 	return func(yield func(from, to string) bool) {

@@ -53,8 +53,9 @@ func (replicaStore) PlanRemoval(p Pass, v *argonv1.Volume) (done bool) {
 	return len(v.GetReplicas()) == 0
 }
 
-// needsReplacement reports whether a replica must be replaced. If a server has two replicas, as
-// after a disk recovers, only one counts: the one in sync, or else the older one.
+// needsReplacement reports whether a replica must be replaced. A server can have two replicas of
+// one volume, for example after a failed disk recovers. Only one of them then counts towards the
+// desired number: the one in sync, or else the older one.
 func (p Pass) needsReplacement(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.State.Servers.Get(r.GetServerId())
 	leaves := func(r *argonv1.Replica) bool { return r.GetMoving() || record.Misplaced(s, v, r) }
@@ -76,9 +77,9 @@ func (p Pass) dropOrphanReplicas(v *argonv1.Volume) {
 	}
 }
 
-// cancelReplicaMove cancels a rebalancing move and keeps the old replica in two cases: the new
-// replica must itself leave its disk, or a clone now depends on the old replica, which could then
-// never be removed.
+// cancelReplicaMove cancels a rebalancing move and keeps the old replica in two cases. In the
+// first, the new replica must itself be moved off its disk. In the second, a clone now depends on
+// the old replica, so the move could never finish by removing it.
 func (p Pass) cancelReplicaMove(v *argonv1.Volume) {
 	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		if r.GetMoving() {
@@ -94,8 +95,8 @@ func (p Pass) cancelReplicaMove(v *argonv1.Volume) {
 
 // replace requests new replicas for a volume that has fewer than desired. It does not count
 // replicas on evacuated servers, on servers lost for longer than the grace period, or on disks that
-// are no longer used. The old replicas are kept until the new ones are in sync, because one that
-// returns in time may still be the better replica.
+// are no longer used. Those old replicas are kept until the new ones are in sync, because an old
+// replica that becomes available again before then may be the better one to keep.
 func (p Pass) replace(v *argonv1.Volume) []*argonv1.Event {
 	if !Of(v).Replication {
 		return nil // the store supports only one replica
@@ -161,8 +162,9 @@ func AddReplica(v *argonv1.Volume, serverID string, now time.Time) uint32 {
 	return id
 }
 
-// copyable reports whether a new replica has a data source: an in-sync replica or, before the first
-// write, the base or an empty volume.
+// copyable reports whether there is a source from which to fill a new replica. The source is an
+// in-sync replica. A volume that has never been written needs none, because the new replica starts
+// from the base or empty.
 func (p Pass) copyable(v *argonv1.Volume) bool {
 	if image := v.GetBase().GetImageId(); v.GetEpoch() == 0 && (image == "" || p.State.Images.Get(image) != nil) {
 		return true
@@ -243,7 +245,7 @@ func (p Pass) removalOrder(v *argonv1.Volume, good []*argonv1.Replica) func(a, b
 		}
 		return 3
 	}
-	// Reads are cheapest from a replica on the primary.
+	// Prefer to keep the replica on the primary, because reads from it are the cheapest.
 	onPrimary := func(r *argonv1.Replica) int {
 		if r.GetServerId() == v.GetAttachment().GetServerId() {
 			return 1

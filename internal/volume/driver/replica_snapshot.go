@@ -70,10 +70,10 @@ func (p Pass) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
 	})
 }
 
-// dropUnusedBase clears a volume's base once no replica reads from it. If the volume has never been
-// attached, a new replica would be created from the base and assumed to be in sync, which is wrong
-// once the base is gone. Such a volume is therefore marked as previously attached, so that new
-// replicas are resynced instead.
+// dropUnusedBase clears a volume's base once no replica reads from it. A volume that has never been
+// attached needs an extra step. Its new replicas would normally be created from the base and
+// assumed to be in sync, which is wrong once the base is gone. dropUnusedBase therefore marks it as
+// previously attached, so that new replicas are resynced instead.
 func (p Pass) dropUnusedBase(v *argonv1.Volume) {
 	if !baseUnused(v) {
 		return

@@ -15,8 +15,8 @@ type Base interface {
 	ReadAt(p []byte, off int64) error
 	// ReadCached fills p if that requires no disk I/O, and reports whether it did.
 	ReadCached(p []byte, off int64) bool
-	// Extents calls found for each hole or data extent in the range, until found returns false.
-	// Holes read as zeros.
+	// Extents calls the callback for each hole or data extent in the range, until the callback
+	// returns false. Holes read as zeros.
 	Extents(off, n int64, found func(n int64, hole bool) bool) error
 	Close() error
 }
@@ -59,7 +59,7 @@ func (i image) Extents(off, n int64, found func(n int64, hole bool) bool) error 
 
 func (i image) Close() error { return i.file.Close() }
 
-// fileExtents calls found for each hole or data extent of a file in the range.
+// fileExtents calls the callback for each hole or data extent in a range of a file.
 func fileExtents(file File, off, n int64, found func(n int64, hole bool) bool) error {
 	for at := off; at < off+n; {
 		start, end, ok, err := file.NextData(at)

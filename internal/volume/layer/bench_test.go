@@ -15,8 +15,9 @@ import (
 )
 
 // BenchmarkFirstWrite measures the first write to each block after a snapshot of a full, uncached
-// volume. It issues 4 KiB writes in random order, 32 at a time. A region has 16 blocks, so smaller
-// regions show the effect of smaller blocks. TMPDIR selects the file system.
+// volume. It issues 4 KiB writes in random order, 32 at a time. A region always has 16 blocks here,
+// so the benchmark varies the block size by varying the region size. TMPDIR selects the file
+// system.
 func BenchmarkFirstWrite(b *testing.B) {
 	for _, block := range []int64{64 << 10, 16 << 10} {
 		b.Run(fmt.Sprintf("%dKiB", block>>10), func(b *testing.B) { firstWrites(b, block) })

@@ -12,7 +12,8 @@ import (
 type layerFiles struct {
 	data  File
 	table *table
-	// dirty is set if the layer was written while it was the top and has not been synced since.
+	// dirty is set if the layer was written while it was the newest layer and has not been synced
+	// since.
 	dirty atomic.Bool
 	// shared and copied record whether blocks from other layers have been reflinked or copied into
 	// this one.
@@ -21,12 +22,13 @@ type layerFiles struct {
 
 func (s *layerFiles) close() error { return errors.Join(s.data.Close(), s.table.file.Close()) }
 
-// chain holds a replica's layers and the location of each block. Only the contents of stamps and
-// where are mutable; any other change creates a new chain.
+// chain holds a replica's layers and the location of each block. Only the elements of the "stamps"
+// and "where" slices are mutable; any other change creates a new chain.
 //
-// Layers with no snapshot between them form a group. They need not be distinguished, and compaction
-// merges them. A block held by the newest group is written in place, in whichever layer holds it.
-// Any other block is first copied up to the lowest layer of that group.
+// Adjacent layers with no snapshot between them form a group. No reader needs to tell the layers of
+// a group apart, so compaction merges them. A block that the newest group holds is written in
+// place, in whichever layer holds it. Any other block is first copied up to the lowest layer of the
+// newest group.
 type chain struct {
 	entries []Entry       // oldest first
 	layers  []*layerFiles // parallel to entries
@@ -36,9 +38,10 @@ type chain struct {
 	// stamps holds, for each region, the newest stamp across all layers. A stamp is the generation
 	// in which the region was last written. At 8 bytes per region, stamps takes 8 MiB per TiB.
 	stamps []atomic.Uint64
-	// where holds, for each block, the slot of the newest layer that has it. At one byte per block,
-	// it takes 16 MiB per TiB. It is nil while there is one layer and no base. Slot 0 is the oldest
-	// layer if there is no base, and otherwise means that no layer has the block.
+	// The "where" slice is the block map. For each block, it stores the slot of the newest layer
+	// that has the block. A slot is a one-byte layer identifier, so the map takes 16 MiB per TiB.
+	// The map is nil while there is one layer and no base. If there is no base, slot 0 is the
+	// oldest layer. Otherwise slot 0 means that no layer has the block.
 	where []atomic.Uint64
 
 	bySlot   [MaxLayers + 1]*layerFiles
@@ -60,7 +63,8 @@ func newChain(entries []Entry, layers []*layerFiles, slots []uint8, low *lazyBas
 	return c
 }
 
-// group returns the index of the lowest layer in layer i's group.
+// group returns the index of the lowest layer in layer i's group. A group is a run of layers with
+// no snapshot between them.
 func (c *chain) group(i int) int {
 	for i > 0 && c.entries[i-1].Snapshot == 0 {
 		i--
@@ -97,8 +101,8 @@ func (c *chain) slot(block int64) uint8 {
 	return uint8(c.where[block/8].Load() >> (block % 8 * 8))
 }
 
-// move changes a block's slot from one value to another. It does nothing if the current slot is not
-// from.
+// move updates the block map to locate a block in a different layer slot. It does nothing unless
+// the block is currently in the given source slot.
 func (c *chain) move(block int64, from, to uint8) {
 	word, shift := &c.where[block/8], block%8*8
 	for {

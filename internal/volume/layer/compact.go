@@ -8,10 +8,11 @@ import (
 )
 
 const (
-	// moveRegions bounds the regions that one compaction step moves or one flatten step copies.
+	// moveRegions is the maximum number of regions whose data one compaction step moves or one
+	// flatten step copies.
 	moveRegions = 4
-	// stampRegions bounds the regions that one compaction step covers when most of them have only a
-	// stamp to move and no data.
+	// stampRegions is the maximum number of regions in one compaction step. This limit applies when
+	// most of the regions have no data to move, only a stamp.
 	stampRegions = 512
 )
 
@@ -20,7 +21,8 @@ const (
 type cursor struct {
 	layer  uint32
 	region int
-	// drained is set when the pass has found nothing left to move.
+	// drained is set when a pass over the layer's regions has found nothing left to move to the
+	// layer below.
 	drained bool
 }
 
@@ -54,8 +56,8 @@ func (f *Files) MoveDown() (drained bool, err error) {
 	if f.compacting.layer != upper {
 		f.compacting = cursor{layer: upper}
 	}
-	// A block is dropped if a newer layer also holds it, so that layer's rows must be durable
-	// first.
+	// Compaction discards a block instead of moving it if a newer layer also holds the block. That
+	// newer layer's table rows must therefore be durable first.
 	var p *movePlan
 	err = c.settle()
 	if err == nil {
@@ -75,7 +77,7 @@ func (f *Files) MoveDown() (drained bool, err error) {
 	return false, nil
 }
 
-// current returns the chain, reading it under the maps lock. It is for callers that do not
+// current returns the layer chain, reading it while holding f.maps. It is for callers that do not
 // otherwise prevent the chain from being replaced.
 func (f *Files) current() *chain {
 	f.maps.RLock()
@@ -112,9 +114,10 @@ func (p *movePlan) add(g geometry, region int, r row) {
 	}
 }
 
-// planMove finds the next regions in which layer i+1 holds blocks or has a newer stamp than the
-// layer below. A layer can have a stamp for a region in which it holds no blocks, because the
-// lowest layer of a group records the stamps of in-place writes to the layers above it.
+// planMove finds the next regions in which layer i+1 holds blocks or has a newer stamp than layer
+// i. A layer can have a stamp for a region in which it holds no blocks. That happens when several
+// layers have no snapshot between them, because the lowest of them records the stamps of in-place
+// writes to the others.
 func (f *Files) planMove(c *chain, i int) (*movePlan, error) {
 	g := f.geometry()
 	p := &movePlan{unused: map[int64]bool{}}
@@ -138,8 +141,8 @@ func (f *Files) planMove(c *chain, i int) (*movePlan, error) {
 	return p, err
 }
 
-// findUnused finds the blocks of layer i that are shadowed by a newer layer of its group and are
-// therefore never read.
+// findUnused finds the blocks of layer i that are never read, because a newer layer also holds them
+// and no snapshot separates the two layers.
 func (c *chain) findUnused(g geometry, i int, p *movePlan) error {
 	if len(p.clear) == 0 {
 		return nil
@@ -164,8 +167,8 @@ func (c *chain) findUnused(g geometry, i int, p *movePlan) error {
 	return nil
 }
 
-// blockWrites blocks in-place writes to the given blocks until release is called. It returns once
-// no such write is in flight.
+// blockWrites holds back in-place writes to the given blocks until the returned function is called.
+// It returns once no such write is in flight.
 func (f *Files) blockWrites(blocks []int64) (release func()) {
 	m := &moving{blocks: map[int64]bool{}, done: make(chan struct{})}
 	for _, b := range blocks {
@@ -213,7 +216,8 @@ func (f *Files) moveDown(c *chain, i int, p *movePlan) error {
 	return nil
 }
 
-// withoutUnused returns the lower layer's marks without the shadowed blocks, which were not copied.
+// withoutUnused returns the planned row changes for the lower layer's table. It leaves out the
+// blocks that a newer layer hides, because those blocks were not copied down.
 func (p *movePlan) withoutUnused(g geometry) []mark {
 	marks := slices.Clone(p.down)
 	for i := range marks {
@@ -246,12 +250,13 @@ func (g geometry) spans(blocks []int64) []span {
 	return list
 }
 
-// Settle makes the tables' provisional entries, which are written but not yet synced, durable.
+// Settle syncs the layer table entries that have been written but are not yet durable.
 // DeleteSnapshot and DropBase also do so, but with writes blocked. Calling Settle first shortens
 // that pause.
 func (f *Files) Settle() error { return f.current().settle() }
 
-// settle persists the provisional entries of all tables.
+// settle syncs every layer table's provisional entries, which have been written but are not yet
+// durable.
 func (c *chain) settle() error {
 	for _, l := range c.layers {
 		if err := l.table.settle(); err != nil {

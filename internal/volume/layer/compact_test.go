@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// The lowest layer of the newest group records the stamps of in-place writes to the layers above
-// it, so it can have stamps for regions in which it holds no blocks. Compacting that layer must
-// preserve those stamps.
+// Among the layers created since the newest snapshot, the lowest records the stamps of in-place
+// writes to the layers above it. It can therefore have stamps for regions in which it holds no
+// blocks. Compacting that layer must preserve those stamps.
 func TestCompactionKeepsStamps(t *testing.T) {
 	m, err := newModel(simfs.New(rand.New(rand.NewPCG(1, 1))), 0, layer.Hooks{})
 	must := orFatal(t)
@@ -44,8 +44,8 @@ func TestCompactionKeepsStamps(t *testing.T) {
 // hookFS calls hooks for operations on data files.
 type hookFS struct {
 	layer.OS
-	// before is called ahead of each read and each NextData, and may block it. after is called
-	// after each hole punch.
+	// The "before" hook is called ahead of each read and each call to NextData, and may block that
+	// call. The "after" hook is called once a hole has been punched.
 	before, after func(file string, off int64)
 }
 
@@ -99,9 +99,9 @@ func TestCompactionBeforeCopyUp(t *testing.T) {
 	t.Run("later copy-up", func(t *testing.T) { compactBeforeCopyUp(t, 512, "(*Files).fetch(") })
 }
 
-// compactBeforeCopyUp races compaction with a copy-up. before is the number of bytes to write to an
-// unrelated block first. reader names the function that is expected to read the block being copied
-// up.
+// compactBeforeCopyUp races compaction with a copy-up. The integer argument is the number of bytes
+// to write to an unrelated block first. reader is the name of the function that is expected to read
+// the block being copied up.
 func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 	const elsewhere = 4 << 20
 	var held, release, punched chan struct{} // the hooks do not block while these are nil

@@ -9,18 +9,21 @@ import (
 
 // This file copies blocks between layers.
 
-// fetched is a block's content from below the newest group.
+// fetched is the content of a block that was read from a snapshot's layer or from the base, in
+// order to be copied up to a writable layer.
 type fetched struct {
 	span
 	buffer *[copyStep]byte
-	// wanted is set if no other request has copied the block up in the meantime.
+	// wanted is set if the block still needs to be copied up to a writable layer, because no other
+	// request has done so since the block was read.
 	wanted bool
 }
 
-// fetch reads the partial blocks at a request's ends that need a copy-up. It runs before the
-// request waits for the commit lock, so that all waiting requests read from disk concurrently. The
-// data stays valid because layers below the newest group are never written. fetch does not look for
-// holes, because SEEK_HOLE scans a file up to the next hole and a full volume has none.
+// fetch reads the first and last block of a write request if the request covers them only partly
+// and they must be copied up to a writable layer. It runs before the request waits for the commit
+// lock, so that all waiting requests read from disk concurrently. The data stays valid because it
+// comes from layers that are never written. fetch does not look for holes, because SEEK_HOLE scans
+// a file up to the next hole and a full volume has none.
 func (f *Files) fetch(r *request) error {
 	c, g := f.chain.Load(), f.geometry()
 	if c.where == nil || g.block > copyStep {
@@ -52,9 +55,9 @@ func (r *request) release() {
 	r.below = nil
 }
 
-// copyUp copies the blocks that r needs into the newest group. It looks up their location while
-// holding the maps lock, because until then compaction may move a block and free its old space. The
-// source blocks are never written.
+// copyUp copies the blocks that r needs into the writable layers, which are those above the newest
+// snapshot. It looks up the blocks' location while holding the maps lock, because without that lock
+// compaction may move a block and free its old space. The source blocks are never written.
 func (b *batch) copyUp(r *request) error {
 	wants := b.toCopy
 	b.toCopy = nil
@@ -81,7 +84,8 @@ func (b *batch) copyUp(r *request) error {
 	return nil
 }
 
-// copy copies a range from the given slot to the layer into, by reflink if possible.
+// copy copies a range from the layer that slot identifies to the given destination layer, by
+// reflink if possible.
 func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
 	l, to := c.bySlot[slot], into.data
 	if l != nil {

@@ -127,7 +127,8 @@ func populatedModel(seed uint64, base int, reflinks bool) (*model, *crashFS, err
 // crashCase is an operation together with its permitted outcomes.
 type crashCase struct {
 	do func(*model) error
-	// appears and vanishes are snapshots that may or may not exist afterwards.
+	// The "appears" field is a snapshot that the operation creates, and "vanishes" is one that it
+	// deletes. After a crash, each may or may not exist.
 	appears, vanishes uint32
 	// emptied means that all content may be gone.
 	emptied bool

@@ -18,10 +18,10 @@ func tableName(layer uint32) string { return fmt.Sprintf("layer-%08d.table", lay
 
 // Files is an open replica directory.
 //
-// The caller must ensure that Snapshot, DeleteSnapshot, Resize, DropLayer, DropBase, Reset and
-// Close run exclusively, except that views may still be used and Snapshot may overlap MoveDown. All
-// other methods may be called concurrently, provided that the ranges passed to Write, Zero and
-// Revert do not overlap.
+// The caller must ensure that no other method runs at the same time as Snapshot, DeleteSnapshot,
+// Resize, DropLayer, DropBase, Reset or Close. There are two exceptions: a View may be used at any
+// time, and Snapshot may overlap MoveDown. All other methods may be called concurrently, provided
+// that the ranges passed to Write, Zero and Revert do not overlap.
 type Files struct {
 	fs    FS
 	dir   string
@@ -32,8 +32,9 @@ type Files struct {
 	mu sync.Mutex                 // serializes superblock updates
 	sb atomic.Pointer[Superblock] // the pointed-to value is immutable
 
-	// chain is replaced only while maps is locked. Code that looks up a block's location holds maps
-	// shared until it has finished using the location.
+	// The maps lock guards the location of blocks. The chain field is replaced only while the lock
+	// is held for writing. Code that looks up a block's location holds the lock for reading until
+	// it has finished using the location.
 	maps    sync.RWMutex
 	chain   atomic.Pointer[chain]
 	version uint64 // incremented when blocks move or the chain changes; guarded by maps
@@ -50,7 +51,8 @@ type Files struct {
 
 	summing sync.Mutex
 	// sums is the checksum file, opened on first use. zerosSum caches the checksum of an all-zero
-	// range, and zeros is that range's length in bytes. All three are guarded by summing.
+	// range, and the zeros field is that range's length in bytes. The mutex named summing guards
+	// all three.
 	sums     File
 	zeros    int64
 	zerosSum [32]byte
@@ -62,7 +64,7 @@ type Files struct {
 	view      *View // the view that ReadSnapshot last used; guarded by views
 }
 
-// Hooks disable individual durability rules. They are for tests only.
+// Hooks inject durability bugs, such as a skipped sync. They are for tests only.
 type Hooks struct {
 	LazyStamps     bool // do not make stamps durable before their data
 	HoldBeforeData bool // mark a block as held before its content is durable
@@ -127,7 +129,8 @@ func create(fs FS, dir string, sb Superblock) error {
 	}
 	f := &Files{fs: fs, dir: dir, block: block}
 	f.sb.Store(&sb)
-	// Write twice to allocate both copies, so that later updates succeed on a full disk.
+	// Write the superblock twice to allocate both of its on-disk copies, so that later updates
+	// succeed on a full disk.
 	err = errors.Join(f.write(sb), f.Update(func(*Superblock) {}))
 	if err = errors.Join(err, block.Close()); err != nil {
 		return fmt.Errorf("create %s: %w", dir, err)
@@ -164,10 +167,11 @@ func emptyFile(fs FS, name string, size int64) (File, error) {
 	return f, nil
 }
 
-// Open opens a replica directory. It fails if a data file has been truncated. bases opens a base on
-// first read, and may be nil if the replica cannot have one. bootID identifies the current kernel
-// boot: data that an earlier process wrote during the same boot is still valid in the page cache.
-// The caller should record bootID with Superblock.RecordBoot.
+// Open opens a replica directory. It fails if a data file has been truncated. The bases callback
+// opens the replica's base when it is first read, and may be nil if the replica cannot have a base.
+// bootID identifies the current kernel boot. Open needs it because data that an earlier process
+// wrote during the same boot is still valid in the page cache. The caller should record bootID with
+// Superblock.RecordBoot.
 func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files, error) {
 	block, err := fs.Open(path.Join(dir, superblockName), false)
 	if err != nil {
@@ -277,8 +281,8 @@ func (f *Files) loadLayer(c *chain, i int, g geometry) error {
 	return err
 }
 
-// bootNumber returns the number of the current boot. It returns 0 until the superblock records that
-// the replica was opened during this boot.
+// bootNumber returns the number of the current kernel boot, as counted in the superblock. It
+// returns 0 until the superblock records that the replica was opened during this boot.
 func (f *Files) bootNumber() uint64 {
 	sb := f.sb.Load()
 	if sb.BootID != f.boot {
@@ -287,8 +291,8 @@ func (f *Files) bootNumber() uint64 {
 	return uint64(sb.Boots) & maxBoot
 }
 
-// DamagedSectors returns the number of table sectors that were damaged at open. Their regions count
-// as changed in every generation.
+// DamagedSectors returns the number of layer table sectors that were damaged when the replica was
+// opened. The regions that those sectors describe count as changed in every generation.
 func (f *Files) DamagedSectors() int { return f.damaged }
 
 // Lost reports whether any damaged table sector recorded which blocks a layer holds. If so, the
@@ -441,9 +445,9 @@ func (f *Files) nextNumber() uint32 {
 	return highest + 1
 }
 
-// Changed divides the range into chunks of grain bytes, and sets a bit in bits for each chunk that
-// was written in generation since or later. off and n are in bytes. The first chunk is the lowest
-// bit of the first byte.
+// Changed divides the range into chunks of grain bytes, and sets a bit in the bitmap for each chunk
+// that was written in the given generation or a later one. off and n are in bytes. The first chunk
+// is the lowest bit of the first byte.
 func (f *Files) Changed(since uint64, off, n, grain int64, bits []byte) {
 	stamps := f.chain.Load().stamps
 	changed(f.geometry(), f.sb.Load().Generation, since, off, n, grain, bits, func(r int) uint64 { return stamps[r].Load() })
@@ -474,8 +478,8 @@ func (f *Files) SyncData() error {
 		if err := l.data.Sync(); err != nil {
 			return err
 		}
-		// settle syncs the data again and blocks copy-ups meanwhile. After the Sync above, little
-		// is left to write.
+		// The settle method syncs the data file again, and holds back copies into this layer while
+		// it does so. That pause is short, because the Sync call above has left little to write.
 		if err := l.table.settle(); err != nil {
 			return err
 		}

@@ -45,8 +45,9 @@ func (f *Files) CopyDown() (done bool, err error) {
 	return f.flattening.drained, nil
 }
 
-// onlyInBase returns the next blocks that the oldest group does not hold, up to a bounded amount of
-// data.
+// onlyInBase returns the next blocks that flattening must copy from the base, up to a bounded
+// amount of data. These are the blocks that are missing from the oldest group of layers with no
+// snapshot between them.
 func (f *Files) onlyInBase(c *chain) (blocks []int64, next int, err error) {
 	g := f.geometry()
 	region := f.flattening.region
@@ -79,7 +80,8 @@ func (f *Files) onlyInBase(c *chain) (blocks []int64, next int, err error) {
 	return blocks, region, nil
 }
 
-// heldByOldest returns the masks of the blocks that the oldest group holds in regions [from, to).
+// heldByOldest returns a block mask for each region in [from, to). A bit is set if the block is in
+// the oldest group of layers with no snapshot between them.
 func (c *chain) heldByOldest(from, to int) ([]uint16, error) {
 	group := len(c.layers)
 	if named := slices.IndexFunc(c.entries, func(e Entry) bool { return e.Snapshot != 0 }); named >= 0 {
@@ -100,9 +102,9 @@ func (c *chain) heldByOldest(from, to int) ([]uint16, error) {
 	return held, nil
 }
 
-// copyDown copies ranges from the base into the oldest layer, which must not hold any of their
-// blocks. If that layer is writable, writers also copy blocks up into it, so copyDown takes the
-// commit lock.
+// copyDown copies ranges from the base into the oldest layer, which must not hold any block in
+// those ranges. If that layer is writable, concurrent writes also copy blocks into it, so copyDown
+// takes the commit lock.
 func (f *Files) copyDown(c *chain, spans []span) error {
 	if len(spans) == 0 {
 		return nil

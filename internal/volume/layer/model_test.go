@@ -29,8 +29,8 @@ const (
 type content struct {
 	now   []uint64
 	maybe []map[uint64]bool
-	// stamps holds a lower bound for each region's stamp. durable holds the stamps that must
-	// survive a power cut, whatever happens to the content.
+	// The stamps field holds a lower bound for each region's stamp. The durable field holds the
+	// stamps that must survive a power cut, whatever happens to the content.
 	stamps, durable []uint64
 	writtenIn       map[uint64]uint64 // generation in which each value was written
 }
@@ -91,9 +91,9 @@ func sectorOf(v uint64) []byte {
 	return bytes.Repeat(binary.LittleEndian.AppendUint64(nil, v), volume.SectorSize/8)
 }
 
-// adopt checks that the data in read is a permitted state after a power cut, and makes it the
-// model's durable content. The region of a write that survived must be stamped with that write's
-// generation. A lost write requires no stamp.
+// adopt checks that the given data, which was read back after a power cut, is a permitted state,
+// and makes it the model's durable content. If a write survived, its region must be stamped with
+// that write's generation. A lost write requires no stamp.
 func (c content) adopt(read []byte) error {
 	copy(c.stamps, c.durable)
 	for i := range c.now {
@@ -532,7 +532,7 @@ func runModel(t *rapid.T, hooks layer.Hooks, oneBoot bool) error {
 	return err
 }
 
-// The model must detect the violation of each rule.
+// The model test must fail whenever a hook disables one of the durability rules.
 func TestModelFindsBrokenRules(t *testing.T) {
 	for _, tt := range []struct {
 		rule    string

@@ -22,9 +22,9 @@ const (
 	// Offsets within a sector, after the stamps.
 	offHeld, offSeq, offSectorSum = rowsPerSector * 8, rowsPerSector * 10, sectorSize - 4
 
-	// A provisional copy of a page is valid only until the next reboot. Its sequence field has the
-	// highest bit set, followed by the number of the boot in which it is valid and then the
-	// sequence number.
+	// A provisional copy of a table page has not been synced, so it is valid only until the next
+	// reboot. Its sequence field has the highest bit set, followed by the number of the boot in
+	// which it is valid and then the sequence number.
 	provisionalBit = 1 << 63
 	bootShift      = 40
 	maxSequence    = 1<<bootShift - 1
@@ -34,8 +34,8 @@ const (
 	allHeld = math.MaxUint16
 )
 
-// Unknown is the stamp of a region whose page was damaged. Such a region may have been written in
-// any generation.
+// Unknown is the stamp of a region whose entry in the layer table was damaged. Such a region may
+// have been written in any generation.
 const Unknown = math.MaxUint64
 
 // row is a table's entry for a region: the generation of the newest write and the mask of the
@@ -45,8 +45,8 @@ type row struct {
 	held  uint16
 }
 
-// sequence is a page sector's sequence number and the boot in which the sector is valid. Boot 0
-// means any boot.
+// sequence holds the sequence number of a sector in a table page, and the number of the kernel boot
+// in which that sector is valid. Boot 0 means that the sector is valid in any boot.
 type sequence struct {
 	number uint64
 	boot   uint64
@@ -66,16 +66,17 @@ func parseSequence(n uint64) sequence {
 	return sequence{n & maxSequence, n &^ provisionalBit >> bootShift}
 }
 
-// pairState is the result of parsing a pair of pages.
+// pairState is the result of parsing the two on-disk copies of a table page.
 type pairState struct {
 	seq         uint64
 	provisional bool // some sectors are valid only in this boot
 	damaged     int  // number of damaged sectors
 }
 
-// parsePair decodes a pair of pages into rows. It considers only copies with a sequence number up
-// to upTo that are valid in the given boot; boot 0 excludes all provisional copies. Damaged rows
-// get the stamp Unknown.
+// parsePair decodes the two on-disk copies of a table page into rows. It ignores a copy whose
+// sequence number is above upTo. It also ignores a provisional (unsynced) copy unless that copy was
+// written in the given kernel boot, so boot 0 excludes all provisional copies. Damaged rows get the
+// stamp Unknown.
 func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (state pairState) {
 	for s := range sectorsPerPage {
 		into := rows[s*rowsPerSector : (s+1)*rowsPerSector]

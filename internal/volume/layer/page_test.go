@@ -52,7 +52,7 @@ func TestTablePageTornWrite(t *testing.T) {
 	})
 }
 
-// A provisional page is valid only in its own boot.
+// A provisional (unsynced) table page is valid only during the kernel boot in which it was written.
 func TestProvisionalPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pair := make([]byte, pairSize)

@@ -1,8 +1,8 @@
 package layer
 
-// runs calls found for each run of consecutive blocks in the range that are stored in the same
-// layer, until found returns false. The slot function maps a block to the slot that identifies its
-// layer.
+// runs splits the range into runs of consecutive blocks that are stored in the same layer. It calls
+// the found callback for each run, until the callback returns false. The slot function maps a block
+// to the number that identifies its layer.
 func (c *chain) runs(g geometry, off, n int64, slot func(block int64) uint8, found func(s span, slot uint8) (bool, error)) error {
 	for at, end := off, off+n; at < end; {
 		block := at / g.block
@@ -71,8 +71,8 @@ func (f *Files) ReadCached(p []byte, off int64) bool {
 // snapshots wait for that lock.
 const extentsStep = 256 << 20
 
-// Extents calls found for each hole or data extent in the range, until found returns false. found
-// must not use f. Holes read as zeros.
+// Extents calls the callback for each hole or data extent in the range, until the callback returns
+// false. The callback must not use f. Holes read as zeros.
 func (f *Files) Extents(off, n int64, found func(n int64, hole bool) bool) error {
 	if c := f.chain.Load(); c.where == nil {
 		return fileExtents(c.top().data, off, n, found)

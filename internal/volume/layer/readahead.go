@@ -9,8 +9,8 @@ const (
 	// maxReadAhead bounds the read-ahead window. readAheadStep is the size of each request to the
 	// kernel, which may ignore anything beyond its own read_ahead_kb. Both are in bytes.
 	maxReadAhead, readAheadStep = 8 << 20, 128 << 10
-	// Once a stream has written stampsAfter regions, each stamp also covers the next stampsAhead
-	// regions.
+	// Once a sequential write has covered stampsAfter regions, stamping a region also stamps the
+	// next stampsAhead regions in advance.
 	stampsAfter, stampsAhead = 64, 32
 )
 
@@ -36,8 +36,9 @@ type readAhead struct {
 	requested int64 // end offset of the data requested so far
 }
 
-// plan returns the stream after a read, and the range to prefetch. The window is as large as the
-// stream so far, and is refilled once half of it has been consumed.
+// plan returns the state of the sequential stream after a read, and the range to prefetch. The
+// read-ahead window is as large as the amount that the stream has read so far, and is refilled once
+// half of it has been consumed.
 func (r *readAhead) plan(off, n int64) (stream, span) {
 	s := r.stream.after(off, n)
 	window := min(s.length, maxReadAhead)

@@ -47,8 +47,8 @@ func withRegions(t *testing.T, size uint32, regions uint64) *Files {
 	return f
 }
 
-// A long stream rarely waits for a stamp, and only a few regions beyond its end are marked as
-// changed.
+// A long sequential write rarely waits for a stamp to be synced, and only a few regions beyond its
+// end are marked as changed.
 func TestStampsAhead(t *testing.T) {
 	const region, written = 64 << 10, 256
 	f := withRegions(t, region, 512)

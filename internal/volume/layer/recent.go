@@ -3,12 +3,14 @@ package layer
 import "sync/atomic"
 
 // This file stamps regions ahead of scattered writes. A database writes to much the same regions in
-// every generation, and the first write to each would wait for a table sync. When that pattern is
-// detected, the regions written in the previous generation are stamped together. At worst, a resync
-// after a failure copies those regions unnecessarily.
+// every generation, and the first write to each region would have to wait until its stamp is
+// synced. When that pattern is detected, the regions written in the previous generation are stamped
+// in advance with a single sync. At worst, a resync after a failure copies those regions
+// unnecessarily.
 
-// rewriteThreshold is how many of the previous generation's regions on a table page must be written
-// again before the rest of them are stamped in advance.
+// rewriteThreshold decides when regions are stamped in advance. It applies to the regions on one
+// table page that were written in the previous generation. Once this many of them have been written
+// again, the rest are stamped too.
 const rewriteThreshold = 4
 
 // recentWrites records the regions written in one generation and in the last earlier generation
@@ -33,8 +35,8 @@ func (s regionSet) add(region int) {
 	}
 }
 
-// recordWrite records a write and returns the recent writes of its generation, or nil if that
-// generation has passed.
+// recordWrite records a write and returns the set of recent writes for the write's generation. It
+// returns nil if a newer generation has already begun.
 func (f *Files) recordWrite(r *request) *recentWrites {
 	g, prev := f.geometry(), f.recent.Load()
 	cur := prev

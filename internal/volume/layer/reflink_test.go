@@ -48,8 +48,9 @@ func mounted(t *testing.T, mkfs string) string {
 	return at
 }
 
-// On a file system with reflinks, copy-up uses no extra space. The volume and the snapshot both
-// read correctly, even after later writes to a shared block.
+// On a file system with reflinks, copying a block from a snapshot's layer to the writable layer
+// uses no extra space. The volume and the snapshot both read correctly, even after later writes to
+// a shared block.
 func TestReflinkCopyUp(t *testing.T) {
 	for _, mkfs := range []string{"mkfs.xfs", "mkfs.btrfs"} {
 		t.Run(mkfs, func(t *testing.T) {
@@ -68,7 +69,8 @@ func TestReflinkCopyUp(t *testing.T) {
 			freeBefore, err := f.Free()
 			must(err)
 
-			// The second write to a region copies up the rest of the region.
+			// The second write to a region copies the rest of that region from the snapshot's layer
+			// to the writable layer.
 			after := bytes.Clone(before)
 			for off := int64(512); off < size; off += region {
 				for _, at := range []int64{off, off + 300<<10, off + 300<<10 + 4096} {

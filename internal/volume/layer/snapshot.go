@@ -31,7 +31,8 @@ func (f *Files) Prepare() error {
 	return f.prepareLocked()
 }
 
-// nextSlot returns the slot for a new layer, or ErrTooMany.
+// nextSlot returns an unused slot, the one-byte identifier of a layer in the block map, for a new
+// layer. It returns ErrTooMany if the limit on layers or snapshots has been reached.
 func (f *Files) nextSlot(c *chain, entries []Entry) (uint8, error) {
 	named := 0
 	for _, e := range entries {
@@ -134,8 +135,8 @@ func (f *Files) DeleteSnapshot(id uint32) error {
 	if i < 0 {
 		return nil
 	}
-	// The older layers are about to be written in place. That is safe only if nothing in their
-	// tables except stamps is provisional, so make the tables durable first.
+	// Once the snapshot is deleted, its layers are written in place. That is safe only if their
+	// tables have no unsynced entries other than stamps, so make the tables durable first.
 	if err := c.settle(); err != nil {
 		return fmt.Errorf("replica %s: %w", f.dir, err)
 	}

@@ -150,8 +150,9 @@ func (f *Files) compareSnapshotSum(v *View, region int, actual sumRecord) (out w
 		return out, e, err
 	}
 	e = c.entries[index]
-	// Read the stamp before checking that the region is unmodified. A record with a later stamp
-	// would describe different content.
+	// Read the region's stamp first, and check afterwards that the region is unmodified since the
+	// snapshot. In the opposite order, a write in between could yield a later stamp, whose checksum
+	// record would describe different content.
 	stamp := f.stampOf(c, region)
 	for i := index; i < len(c.layers); i++ {
 		if i > index {
@@ -247,7 +248,7 @@ func (f *Files) Repair(v *View, off int64, p []byte) error {
 	return nil
 }
 
-// differs reports whether a range in a slot differs from p.
+// differs reports whether a range of the layer that slot identifies differs from p.
 func (c *chain) differs(slot uint8, s span, p []byte) (bool, error) {
 	actual := make([]byte, s.len())
 	err := c.readSlot(slot, actual, s.from)

@@ -13,8 +13,8 @@ import (
 
 const sumsName = "sums"
 
-// Layout of a region's record in the checksum file. A torn or lost record counts as absent, so the
-// file is never synced.
+// These constants define the layout of a region's record in the checksum file. The file never needs
+// to be synced, because a torn or lost record is simply treated as absent.
 const (
 	sumSize                          = 32
 	offSumStamp, offSumOf, offSumLen = 0, 8, 24
@@ -54,7 +54,7 @@ func recordCRC(b []byte, region int) uint32 {
 }
 
 // Sum returns a region's checksum and whether it matches the recorded one. If there is no valid
-// record and the region was last written before generation, Sum records the checksum.
+// record and the region was last written before the given generation, Sum records the checksum.
 func (f *Files) Sum(region int, generation uint64) (wire.Sum, error) {
 	g := f.geometry()
 	off := int64(region) * g.region

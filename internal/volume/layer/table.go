@@ -10,16 +10,17 @@ import (
 )
 
 // A table records, for each region of a layer, the generation in which the region was last written
-// (its stamp) and which of its blocks the layer holds. Entries are durable before they take effect:
-// a region without a stamp cannot have been written, and the whole content of a held block is
-// durable in the layer.
+// (its stamp) and which of its blocks the layer holds. Entries are made durable before they take
+// effect. As a result, a region without a stamp cannot have been written, and a block that is
+// marked as held is completely durable in the layer.
 //
-// A table page can also be provisional, which means that the page and the content of the blocks
-// that it marks as held are only in the page cache. Such a page is valid until the next boot. After
-// a power failure the previous version of the page applies, so the blocks are read from their old
+// The exception is a provisional table page. Such a page, and the content of the blocks that it
+// marks as held, are only in the page cache, so the page is valid only until the next boot. After a
+// power failure the previous version of the page applies, and the blocks are read from their old
 // locations.
 //
-// Only the pages' sequence numbers are kept in memory. Files keeps the merged state of all tables.
+// Only the pages' sequence numbers are kept in memory. The Files type keeps the merged state of all
+// tables.
 type table struct {
 	file    File
 	data    File          // the layer's data file
@@ -30,7 +31,8 @@ type table struct {
 	commit sync.Mutex // serializes changes
 	err    error      // sticky write or sync error; the on-disk state is unknown
 
-	// provisional is the set of provisional pages. It is guarded by commit.
+	// provisional is the set of table pages that have been written but not yet synced. It is
+	// guarded by the commit lock.
 	provisional map[int]bool
 
 	pages sync.RWMutex // locked while a page is written; guards seqs and resizing
@@ -60,8 +62,8 @@ func pageCount(regions int) int { return (regions + rowsPerPage - 1) / rowsPerPa
 // fileSize returns the size of the table file in bytes.
 func (t *table) fileSize() int64 { return int64(pageCount(t.regions)) * pairSize }
 
-// load reads the table at open and calls found for each row of each written page. It returns the
-// number of damaged sectors.
+// load reads the table when the replica is opened. It calls the callback for each row of each table
+// page that has ever been written, and returns the number of damaged sectors.
 func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -75,8 +77,8 @@ func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 	})
 }
 
-// rows calls found for each region in a written page, starting at region first, until found returns
-// false.
+// rows calls the callback with each region's row, starting at the given region, until the callback
+// returns false. It skips table pages that have never been written.
 func (t *table) rows(first int, found func(region int, r row) bool) error {
 	_, err := t.scan(first/rowsPerPage, 0, func(page int, _ pairState, rows []row) bool {
 		return t.each(page, rows, func(region int, r row) bool { return region < first || found(region, r) })
@@ -93,8 +95,9 @@ func (t *table) each(page int, rows []row, found func(region int, r row) bool) b
 	return true
 }
 
-// scan calls found for each written page, starting at page first. Page copies with a sequence
-// number above upTo are ignored. If upTo is 0, the limit is each page's entry in t.seqs.
+// scan calls the callback for each table page that has ever been written, starting at the given
+// page. It ignores on-disk copies of a page whose sequence number is above upTo. If upTo is 0, the
+// limit is each page's entry in t.seqs.
 func (t *table) scan(first int, upTo uint64, found func(page int, state pairState, rows []row) bool) (damaged int, err error) {
 	t.pages.RLock()
 	defer t.pages.RUnlock()
@@ -168,15 +171,16 @@ func (t *table) stamps() func(region int) (uint64, error) {
 	}
 }
 
-// apply durably applies marks, which must be sorted by region. If the disk is full, nothing
-// changes. After any other error the table's state is unknown.
+// apply durably applies marks, which are changes to the table's rows and must be sorted by region.
+// If the disk is full, nothing changes. After any other error the table's state is unknown.
 func (t *table) apply(marks []mark) error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
 	if t.err != nil || len(marks) == 0 {
 		return t.err
 	}
-	// Provisional entries on the same pages become durable too, so sync their data first.
+	// Syncing these table pages also makes any earlier unsynced entries on them durable, so first
+	// sync the data that those entries refer to.
 	for _, m := range marks {
 		if t.provisional[m.region/rowsPerPage] {
 			if t.err = t.syncContent(); t.err != nil {
@@ -194,9 +198,9 @@ func (t *table) apply(marks []mark) error {
 	return t.err
 }
 
-// applyProvisional writes marks without syncing them. A later call to settle makes them durable.
-// The content of newly held blocks must already be written. Errors have the same meaning as for
-// apply.
+// applyProvisional writes the row changes in marks without syncing them. A later call to the settle
+// method makes them durable. The content of newly held blocks must already be written. Errors have
+// the same meaning as for the apply method.
 func (t *table) applyProvisional(marks []mark) error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -206,7 +210,8 @@ func (t *table) applyProvisional(marks []mark) error {
 	return t.write(marks, t.boot())
 }
 
-// settle makes durable all pages that were provisional when it was called.
+// settle makes durable all table pages that were provisional, that is, written but not yet synced,
+// when it was called.
 func (t *table) settle() error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -246,12 +251,13 @@ type pageUndo struct {
 	rows []row
 }
 
-// write applies marks to their pages. If the disk is full, it rolls all of them back.
+// write applies the row changes in marks to their table pages. If the disk is full, it rolls all of
+// the changes back.
 func (t *table) write(marks []mark, boot uint64) error {
 	done, err := t.writePages(marks, boot)
 	if err != nil && IsFull(err) {
-		// The new copies may have reached the disk. Overwrite them in place, where space is already
-		// allocated.
+		// The new versions of the table pages may have reached the disk. Roll them back by
+		// overwriting them in place, where space is already allocated.
 		for _, b := range done {
 			if t.err = permanent(t.writePage(b.page, b.rows, sequence{t.seqs[b.page] + 2, boot})); t.err != nil {
 				return t.err
@@ -266,8 +272,8 @@ func (t *table) write(marks []mark, boot uint64) error {
 	return err
 }
 
-// writePages applies marks and returns the previous content of each page that was fully or partly
-// written.
+// writePages applies the row changes in marks to their table pages. It returns the previous content
+// of each page that was fully or partly written.
 func (t *table) writePages(marks []mark, boot uint64) (done []pageUndo, err error) {
 	for len(marks) > 0 {
 		page := marks[0].region / rowsPerPage

@@ -18,8 +18,8 @@ func scattered(n int) []byte {
 	return p
 }
 
-// A thin write allocates only its non-zero pages, frees the previous data, and reads back correctly
-// whatever is below it.
+// WriteThin allocates only the non-zero pages of its data and frees the previous data. The range
+// reads back correctly, whatever the lower layers or the base contain.
 func TestThinWrite(t *testing.T) {
 	const size = 4 << 20
 	must := orFatal(t)

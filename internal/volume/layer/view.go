@@ -22,7 +22,8 @@ type View struct {
 	leaves  map[int]*leaf
 }
 
-// leaf caches the merged table entries for a range of regions.
+// leaf is an entry in a View's cache. It holds the table rows for a range of regions, merged across
+// the snapshot's layers.
 type leaf struct {
 	slots  [rowsPerPage * blocksPerRegion]uint8
 	stamps [rowsPerPage]uint64
@@ -93,8 +94,9 @@ func (v *View) leaf(c *chain, g geometry, number int) (*leaf, error) {
 	return l, nil
 }
 
-// withSlots calls use with the chain and a function that returns the slot of any block in the
-// range. No block moves until use returns.
+// withSlots calls the callback with the chain and a lookup function, which maps any block in the
+// range to the slot that identifies its layer. No block moves between layers until the callback
+// returns.
 func (v *View) withSlots(off, n int64, use func(c *chain, slot func(block int64) uint8) error) error {
 	v.f.maps.RLock()
 	defer v.f.maps.RUnlock()
@@ -154,8 +156,8 @@ func (v *View) ReadCached([]byte, int64) bool { return false }
 // leafSpan returns the bytes covered by one leaf, which is the step size of Extents and Changed.
 func (v *View) leafSpan() int64 { return rowsPerPage * v.f.geometry().region }
 
-// Extents calls found for each hole or data extent in the range, until found returns false. found
-// must not use the view. Holes read as zeros.
+// Extents calls the callback for each hole or data extent in the range, until the callback returns
+// false. The callback must not use the view. Holes read as zeros.
 func (v *View) Extents(off, n int64, found func(n int64, hole bool) bool) error {
 	inside := v.overlap(off, n)
 	more := true
@@ -258,7 +260,8 @@ func (f *Files) divergedSpans(v *View, off, n int64) (differs []span, err error)
 	err = v.withSlots(off, inside, func(c *chain, slot func(int64) uint8) error {
 		return c.runs(f.geometry(), off, inside, slot, func(s span, there uint8) (bool, error) {
 			return true, c.runs(f.geometry(), s.from, s.len(), c.slot, func(s span, here uint8) (bool, error) {
-				// One layer may have two slots; see chain.where.
+				// Compare the layers instead of their slot numbers, because two slot numbers may
+				// refer to the same layer; see chain.where.
 				if c.bySlot[here] != c.bySlot[there] {
 					differs = appendSpan(differs, s)
 				}

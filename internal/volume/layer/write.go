@@ -140,8 +140,8 @@ func DataBytes(p []byte, off int64) (sum int64) {
 	return sum
 }
 
-// pages splits p, which is to be written at off, into runs of zero and non-zero pages and calls
-// found for each.
+// pages splits p, which is to be written at offset off, into runs of zero and non-zero pages, and
+// calls the callback for each run.
 func pages(off int64, p []byte, found func(at, n int64, zero bool) error) error {
 	size := int64(len(p))
 	for at := int64(0); at < size; {
@@ -176,7 +176,8 @@ func (f *Files) Ready(off, n int64, generation uint64) bool {
 	return f.committed(off, n, generation) && (m == nil || !m.touches(f.geometry(), span{off, off + n}))
 }
 
-// committed reports whether the range is stamped and the newest group holds its blocks.
+// committed reports whether the range can be written in place: its regions are stamped with the
+// generation, and the layers above the newest snapshot hold all of its blocks.
 func (f *Files) committed(off, n int64, generation uint64) bool {
 	c, g := f.chain.Load(), f.geometry()
 	return f.stamped(c, g, off, n, generation) && (c.where == nil || c.held(g, off, n))
@@ -186,7 +187,8 @@ func (f *Files) stamped(c *chain, g geometry, off, n int64, generation uint64) b
 	return generation <= f.sb.Load().Generation || c.stamped(int(off/g.region), int((off+n-1)/g.region), generation)
 }
 
-// held reports whether the newest group holds all blocks of a range.
+// held reports whether the writable layers, which are those above the newest snapshot, hold all
+// blocks of a range.
 func (c *chain) held(g geometry, off, n int64) bool {
 	for b := off / g.block; b*g.block < off+n; b++ {
 		if !c.writable[c.slot(b)] {
@@ -196,7 +198,8 @@ func (c *chain) held(g geometry, off, n int64) bool {
 	return true
 }
 
-// CopyUp returns how many bytes must be copied up before the range can be written.
+// CopyUp returns how many bytes must be copied from a snapshot's layers or the base to a writable
+// layer before the range can be written.
 func (f *Files) CopyUp(off, n int64) int64 {
 	c, g := f.chain.Load(), f.geometry()
 	if c.where == nil || c.held(g, off, n) {
@@ -211,7 +214,8 @@ func (f *Files) CopyUp(off, n int64) int64 {
 	return sum
 }
 
-// holdsAny reports whether the newest group holds any block of a region.
+// holdsAny reports whether the writable layers, which are those above the newest snapshot, hold any
+// block of a region.
 func (c *chain) holdsAny(g geometry, region int) bool {
 	for b := range g.blocks(region) {
 		if c.writable[c.slot(b)] {
@@ -252,7 +256,8 @@ type committer struct {
 	stream stream     // tracks the writes that needed a new stamp; guarded by mu
 }
 
-// prepare returns once the range is stamped and the newest group holds all of its blocks.
+// prepare returns once the request's regions are stamped and the writable layers, which are those
+// above the newest snapshot, hold all of its blocks.
 func (f *Files) prepare(r *request) error {
 	if f.committed(r.off, r.n, r.stamp) {
 		r.rest = []span{r.span()}
@@ -294,10 +299,10 @@ type batch struct {
 }
 
 // commitBatch commits the requests' metadata and then updates the in-memory state. It first writes
-// the content of the blocks that the newest group lacks. It then writes the table rows, which mark
-// those blocks as held and carry the stamps. If possible, it leaves content and rows in the page
-// cache until the next flush. Otherwise it syncs the content before the rows. A power failure at
-// any instant therefore leaves each block with its old or its new content.
+// the content of the blocks that are not yet in a writable layer. It then writes the table rows,
+// which mark those blocks as held and carry the stamps. If possible, it leaves content and rows in
+// the page cache until the next flush. Otherwise it syncs the content before the rows. A power
+// failure at any instant therefore leaves each block with its old or its new content.
 func (f *Files) commitBatch(requests []*request) error {
 	c := f.chain.Load()
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[c.target], marks: map[int]mark{}, held: map[int64]bool{}}
@@ -335,11 +340,11 @@ func (b *batch) write() error {
 	return t.apply(marks)
 }
 
-// canDefer reports whether the rows can stay provisional, that is, unsynced, until the next flush.
-// This is normally safe: if power fails first, later writes are lost together with the rows,
-// because they went to blocks that only those rows mark as held. It is not safe for a region in
-// which the newest group already holds blocks. Those blocks are written in place, so the region's
-// stamp must be durable first.
+// canDefer reports whether the table rows can stay unsynced until the next flush. This is normally
+// safe: if power fails first, later writes are lost together with the rows, because they went to
+// blocks that only those rows mark as held. It is not safe for a region in which the writable
+// layers already hold blocks. Those blocks are written in place, so the region's stamp must be
+// durable first.
 func (b *batch) canDefer(marks []mark) bool {
 	if b.into.table.boot() == 0 || b.c.where == nil {
 		return false
@@ -375,8 +380,9 @@ func (b *batch) stampRegion(region int, stamp uint64) {
 	}
 }
 
-// bringUp writes the blocks of a range that the newest group lacks into the group's lowest layer. A
-// block gets the request's data if the request covers it, and its current content otherwise.
+// bringUp writes the request's blocks that no writable layer holds yet into the lowest writable
+// layer. The writable layers are those above the newest snapshot. A block gets the request's data
+// if the request covers it, and its current content otherwise.
 func (b *batch) bringUp(r *request) error {
 	if b.c.where == nil {
 		r.rest = []span{r.span()}

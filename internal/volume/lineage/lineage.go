@@ -59,9 +59,9 @@ func reads(clone *argonv1.Volume, r, parent *argonv1.Replica) bool {
 	return record.NeedsBase(clone, r) && (record.SameDisk(r, parent) || record.AwaitsDisk(r) && r.GetServerId() == parent.GetServerId())
 }
 
-// HeldBy returns the clones that prevent the replica parent from moving off a disk on which it is
-// misplaced. Each such clone has a replica that reads from parent and may stay on that disk, and
-// the clone is not being flattened.
+// HeldBy returns the clones that prevent a misplaced replica (the parent argument) from moving off
+// its disk. A clone prevents the move if it is not being flattened, and one of its replicas reads
+// from the parent replica and is allowed to stay on that disk.
 func HeldBy(st *catalog.State, v *argonv1.Volume, parent *argonv1.Replica) []*argonv1.Volume {
 	s := st.Servers.Get(parent.GetServerId())
 	if len(v.GetSnapshots()) == 0 || record.BeingRemoved(parent) || !record.Misplaced(s, v, parent) {

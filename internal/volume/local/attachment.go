@@ -50,8 +50,8 @@ type attachment struct {
 	wg        sync.WaitGroup // goroutines that use the file or wait for it
 
 	file layer.File
-	// syncing serializes syncs. It is held from the check of the failed field until the sync's
-	// result has been stored in that field. syncs counts the syncs started.
+	// syncing serializes syncs. A goroutine locks it before checking a.failed, and unlocks it only
+	// after storing the result of its sync in a.failed. syncs counts the syncs that have started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 

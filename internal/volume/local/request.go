@@ -136,8 +136,8 @@ func (a *attachment) sync() error {
 
 // recordFailure records a disk error. A later sync may succeed, but it cannot recover the data that
 // a failed sync lost. Therefore no sync is attempted until the volume is attached again, and every
-// write returns the recorded error. A guest that keeps running across a reattach must continue to
-// get the error; see Store.failure.
+// write returns the recorded error. If the guest is still running when the volume is attached
+// again, it must continue to get the error; see Store.failure.
 func (a *attachment) recordFailure(err error) error {
 	if err == nil {
 		return nil

@@ -22,10 +22,12 @@ const (
 	// maxEpoch is the highest epoch that a peer may claim. It is far above any real epoch, and far
 	// below integer overflow.
 	maxEpoch = 1 << 48
-	// releaseGrace is how long a former primary keeps its connections. A primary releases the volume
-	// in the catalog first, and then tells the replicas that its session ended cleanly.
+	// releaseGrace is how long a former primary's connections to the replicas stay open. The delay
+	// is needed because a primary first releases the volume in the catalog, and only then tells the
+	// replicas that its session ended cleanly.
 	releaseGrace = 5 * time.Second
-	// sizeLookupTimeout bounds the wait for a record that allows a replica to grow.
+	// sizeLookupTimeout is how long a request to grow a replica waits for the volume's catalog
+	// record to show the larger size.
 	sizeLookupTimeout = 10 * time.Second
 	// confinedMemory is the limit, in bytes, on the request buffers that one confined server (see
 	// Peer.MayInspect) may use across all replicas on this server.
@@ -101,10 +103,11 @@ func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) erro
 	return nil
 }
 
-// recentRecord returns the volume's cached record if supports accepts it, and otherwise the latest
-// record. A new primary often connects before the view shows its attachment. In that case
-// recentRecord waits for the view and makes a quorum read concurrently, and uses the first result,
-// because either may be stalled by the failure that caused the failover.
+// recentRecord returns the volume's cached record if the supports callback returns true for it, and
+// otherwise the latest record. The cache is often behind, because a new primary can connect before
+// the cache shows its attachment. recentRecord then waits for the cache to update and makes a
+// quorum read at the same time. It uses whichever finishes first, because the failure that caused
+// the failover may have stalled either one.
 func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func(*argonv1.Volume) bool) (*argonv1.Volume, error) {
 	fromView := func() *argonv1.Volume {
 		if v := s.View.Volume(volumeID); supports(v) {
@@ -133,15 +136,17 @@ func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func
 	return v, err
 }
 
-// awaitDetach waits until the attachment of an epoch has ended, and reports whether that happened
-// before ctx was done. It keeps waiting while the view still shows an earlier epoch.
+// awaitDetach waits until the volume's attachment in the given epoch has ended, and reports whether
+// that happened before ctx was done. It keeps waiting while the cached volume record still shows an
+// earlier epoch.
 func (s *Store) awaitDetach(ctx context.Context, volumeID string, epoch uint64) bool {
 	return s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool {
 		return v != nil && (v.GetEpoch() > epoch || v.GetEpoch() == epoch && v.GetAttachment() == nil)
 	})
 }
 
-// awaitView reports whether the view's record, which may be nil, met a condition before ctx ended.
+// awaitView waits until the met callback returns true for the volume's cached record, which may be
+// nil. It reports whether that happened before ctx was done.
 func (s *Store) awaitView(ctx context.Context, volumeID string, met func(*argonv1.Volume) bool) bool {
 	for {
 		changed := s.View.VolumeChanged(volumeID)

@@ -34,7 +34,7 @@ func attachedTo(serverID string, epoch uint64) *argonv1.Volume {
 	return v
 }
 
-// guardedReplica is a replica whose server has a view that can lag behind the catalog.
+// guardedReplica is a test replica on a server whose cache of the catalog can be out of date.
 type guardedReplica struct {
 	t             *testing.T
 	store         *mirror.Store
@@ -227,8 +227,8 @@ func TestPromoteRefusesAnAbsurdEpoch(t *testing.T) {
 	}
 }
 
-// If a replica could grow beyond the size in its record, a primary without Peer.MayInspect could
-// fill a voter's disk and memory.
+// A confined primary (one without Peer.MayInspect) must not be able to grow a replica beyond the
+// size in the volume's record. Otherwise it could fill a voter's disk and memory.
 func TestConfinedPrimaryCannotOutgrowTheRecord(t *testing.T) {
 	for _, tt := range []struct {
 		name   string

@@ -21,8 +21,9 @@ var ErrDuplicateReplica = errors.New("the same replica is still in use on anothe
 const (
 	// maxFoundNumber bounds the epochs and replica IDs that are accepted from a disk.
 	maxFoundNumber = 1 << 31
-	// maxRestarts bounds how far an incarnation may have advanced since it was recorded. Replicas start at a
-	// random 63-bit incarnation, so a replica that was recreated under the same ID is outside this range.
+	// maxRestarts is the largest accepted increase of a replica's incarnation over the value in the
+	// catalog. Each new replica starts at a random 63-bit incarnation, so a replica that was
+	// recreated under the same ID falls outside this range.
 	maxRestarts = 1 << 20
 )
 
@@ -41,8 +42,8 @@ const (
 	NeedsPromotion
 	// Superseded means that the replica was not adopted, because the record refers to a newer one.
 	Superseded
-	// Diverged means that the replica was not adopted: it is newer than the catalog, but the volume has
-	// continued on other replicas.
+	// Diverged means that the replica was not adopted: it is newer than the catalog's record, but
+	// the volume has since been served from other replicas.
 	Diverged
 )
 
@@ -94,9 +95,11 @@ func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 		c.awaitPromotion(v, now)
 		return NeedsPromotion, nil
 	}
-	// A replica sealed in an earlier epoch is normal if the volume could not be attached without
-	// this replica. But the disk may also be an old copy. The replica therefore stays in sync only
-	// if no other in-sync replica is reachable, or if the volume has a primary, which then decides.
+	// The replica may have been sealed in an epoch older than the volume's. That is normal if
+	// attempts to attach the volume failed while this replica was missing, but it can also mean
+	// that the disk is an outdated copy. Such a replica therefore stays in the in-sync set in only
+	// two cases: no other in-sync replica is reachable, or the volume has a primary, which then
+	// decides whether to keep it.
 	missedEpoch := record.InSync(r) && c.GetSealedEpoch() < v.GetEpoch() && othersInSync && v.GetAttachment() == nil
 	if missedEpoch || !sameLineage && !record.BeingRemoved(r) {
 		distrust(r, "found on a disk that was added", now)
@@ -143,11 +146,12 @@ func distrust(r *argonv1.Replica, reason string, now time.Time) {
 	r.EqualBefore, r.CopiedTo, r.CopiedBase = 0, 0, 0
 }
 
-// skipGenerations advances the volume's generation past every generation that may have been used up
-// to the sealed epoch. This is needed when a restored catalog has not seen that epoch. Otherwise
-// new writes could leave the generation stamps of regions unchanged, and stale checksums would be
-// treated as valid. The calculation assumes that fewer than 2^32 generations pass between two
-// skips, and that every skip is followed by a higher epoch.
+// skipGenerations advances the volume's generation past every generation that primaries may have
+// used in epochs up to and including the sealed argument. This is needed when the catalog was
+// restored from a backup that predates that epoch. Otherwise a new write could stamp a region with
+// the generation that it already has, and the region's stale checksum would be treated as valid.
+// The calculation assumes that fewer than 2^32 generations pass between two such skips, and that
+// the epoch increases after every skip.
 func skipGenerations(v *argonv1.Volume, sealed uint64) {
 	if sealed < maxFoundNumber {
 		v.Generation = max(v.GetGeneration(), (sealed+1)<<32)

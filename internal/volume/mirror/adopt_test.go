@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// adoptionVolume returns a volume in epoch 5. replicas lists its replicas as SERVER:in or
-// SERVER:out, and their IDs start at 1.
+// adoptionVolume returns a volume in epoch 5. Each entry in the replicas argument is SERVER:in for
+// an in-sync replica or SERVER:out for an out-of-sync one. Replica IDs start at 1.
 func adoptionVolume(replicas string) *argonv1.Volume {
 	v := &argonv1.Volume{Epoch: 5, Generation: 9, EqualBefore: 8, Clean: true, NextReplicaId: 4}
 	for i, text := range strings.Fields(replicas) {
@@ -85,7 +85,8 @@ func TestPromoteSkipsGenerationsOfLaterEpochs(t *testing.T) {
 		}
 		return v.GetGeneration()
 	}
-	// The third case restores the same backup again, after the second promotion has run for a long time.
+	// The third call to promote simulates restoring the same catalog backup again, long after the
+	// promotion in the second call.
 	if current, once, twice := promote(5), promote(8), promote(9); current != 10 || once < 1<<32 || twice-once < 1<<32 {
 		t.Errorf("generations %d, %d and %d", current, once, twice)
 	}

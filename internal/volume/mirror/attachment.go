@@ -48,9 +48,9 @@ type Message struct {
 
 // Link is a session with a sealed replica.
 type Link interface {
-	// Send starts a message. If now is set, the work runs on the caller's goroutine to avoid waking
-	// another one. A local replica's disk may then block the caller, and Done may be called before
-	// Send returns.
+	// Send starts sending a message to the replica. If the now argument is true, the work runs on
+	// the caller's goroutine to avoid waking another one. A local replica's disk may then block the
+	// caller, and m.Done may be called before Send returns.
 	Send(m *Message, now bool)
 	// Close ends the session. clean means that all writes have been flushed. If Close returns true,
 	// every message's Done has been called and no buffer is in use. Otherwise the disk is hung, and
@@ -97,7 +97,7 @@ type Group interface {
 	Meet(ctx context.Context, name string, size int) error
 }
 
-// tick is the interval of the core's clock ticks while it has work in progress.
+// tick is the interval between calls to Core.Tick while the Core has work in progress.
 const tick = 100 * time.Millisecond
 
 // proposeBackoff is the backoff between attempts to update the record.
@@ -130,7 +130,8 @@ type Attachment struct {
 	seen     int64 // newest record revision passed to the core
 	ready    chan struct{}
 	isReady  bool
-	// While idle is set, the ticker runs only if the core is waiting to start a new generation.
+	// ticks drives Core.Tick. While the idle field is true, the ticker runs only if the Core is
+	// waiting to start a new generation.
 	ticks *time.Ticker
 	idle  bool
 
@@ -247,11 +248,12 @@ func (a *Attachment) Counters() Counters {
 	return a.core.Counters()
 }
 
-// run performs one step of the core and executes the resulting effects.
+// run calls step, which passes one event to the protocol state machine (Core), and executes the
+// effects that step returns.
 func (a *Attachment) run(step func(time.Duration) []Effect) { a.do(nil, step) }
 
-// do is like run for a step that submits request r. The request's messages may be sent, and even
-// completed, on the calling goroutine.
+// do is like Attachment.run, but for a step that submits the client request r to the Core. The
+// resulting messages to the replicas may be sent, and even completed, on the calling goroutine.
 func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 	lightLoad := r != nil && r.Inline && len(a.slots) <= maxInlinePending
 	// Under load, writes and large reads are better handed to another CPU core.
@@ -282,8 +284,9 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 	a.mu.Unlock()
 	sendAll(sends, lightLoad, inline && len(rest) == 0 && !ends)
 	if ends {
-		// Leave the final effects to finish. Ending the attachment waits for the connections'
-		// goroutines, and the current goroutine may be one of them.
+		// Hand the final effects to Attachment.finish instead of executing them here. Ending the
+		// attachment waits for the connections' goroutines, and the current goroutine may be one of
+		// them.
 		a.last <- slices.Clone(rest)
 		return
 	}
@@ -292,9 +295,9 @@ func (a *Attachment) do(r *volume.Request, step func(time.Duration) []Effect) {
 	}
 }
 
-// sendAll sends to remote replicas first, so that those messages travel while the local disk is
-// busy. Only the last local message may run inline: if its disk blocks this goroutine, no other
-// message must be left unsent.
+// sendAll sends messages to remote replicas first, so that they cross the network while the local
+// disk is busy. Only the last message to a local replica may run on this goroutine, because a disk
+// that blocks the goroutine would leave any later messages unsent.
 func sendAll(sends []outgoing, lightLoad, inline bool) {
 	localSends := sends[:0]
 	for _, s := range sends {
@@ -382,8 +385,8 @@ func (a *Attachment) finish() {
 	a.wg.Wait()
 }
 
-// proposeLoop executes proposals one at a time, retrying each until it has a definite outcome. I/O
-// that depends on a proposal waits for it.
+// proposeLoop writes the Core's proposed changes to the volume's catalog record, one at a time. It
+// retries each change until the outcome is known. I/O that depends on a change waits until then.
 func (a *Attachment) proposeLoop() {
 	defer a.wg.Done()
 	for {
@@ -442,7 +445,7 @@ func (a *Attachment) watchLoop() {
 	}
 }
 
-// tick is the core step for a clock tick. The caller holds a.mu.
+// tick passes a clock tick to the Core and returns the resulting effects. The caller holds a.mu.
 func (a *Attachment) tick(now time.Duration) []Effect {
 	effects := a.core.Tick(now)
 	if a.core.Idle() {

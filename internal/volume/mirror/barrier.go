@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Barrier implements Group for the attachments on one server. The attachments wait for each other
-// only as long as their volumes can stay paused. It is safe for concurrent use.
+// Barrier implements Group: it makes the attachments on one server wait for each other during a
+// group snapshot. The wait is limited, because their volumes cannot stay paused indefinitely. It is
+// safe for concurrent use.
 type Barrier struct {
 	// Timeout is how long the first participant waits for the last.
 	Timeout time.Duration
@@ -17,8 +18,8 @@ type Barrier struct {
 	groups map[string]*barrierState
 }
 
-// NoBarrier is the Group for a volume that no machine writes to, which has no write order to
-// preserve.
+// NoBarrier is a Group that does not wait for other volumes. It is for a volume that no machine
+// writes to, because such a volume has no write order to preserve across disks.
 type NoBarrier struct{}
 
 // Meet returns immediately.
@@ -78,10 +79,10 @@ func (m *Barrier) begin(name string) *barrierState {
 	return g
 }
 
-// JoinSnapshot joins a group snapshot as one participant in addition to its volumes. It calls stop
-// once every volume has been assigned its snapshot generation, while writes are still running, and
-// returns when all volumes are paused. The state of the workload that stop paused is then
-// consistent with the snapshots.
+// JoinSnapshot lets the caller take part in a group snapshot alongside the group's volumes. Once
+// every volume has been assigned its snapshot generation, and while writes are still running, it
+// calls the stop callback to pause the workload. It returns when all volumes are paused. The paused
+// workload's state is then consistent with the snapshots.
 func (m *Barrier) JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	if err := m.awaitAll(ctx, group+"/"+barrierReady, volumes); err != nil {
 		return err
@@ -123,7 +124,8 @@ func (m *Barrier) awaitAll(ctx context.Context, name string, volumes int) error 
 	}
 }
 
-// snapshotReadyTimeout is how long volumes may take to become ready.
+// snapshotReadyTimeout is how long the volumes of a group snapshot may take to reach their first
+// barrier (barrierReady).
 const snapshotReadyTimeout = 30 * time.Second
 
 // leave withdraws from the barrier and returns an error, unless the last participant has just

@@ -43,11 +43,12 @@ type choice struct {
 
 // choose decides which of the in-sync replicas an attachment starts with.
 //
-// Only a member of the in-sync set can be the resync source (I2), and only if it has lost no writes
-// (I7). A replica has lost no writes if its incarnation is the recorded one, or if the last
-// attachment ended cleanly and so flushed all replicas. If every member restarted, all servers lost
-// power. Unflushed writes may then be gone everywhere, but each replica has every flushed write.
-// Any one of them can be the source, but only one is kept because they may differ.
+// Only a member of the in-sync set can be the resync source (rule I2), and only if it has lost no
+// writes (rule I7). A replica has lost no writes if its incarnation is the recorded one, or if the
+// last attachment ended cleanly and so flushed all replicas. If every member has restarted, all of
+// their servers lost power. Unflushed writes may then be gone everywhere, but each replica has
+// every flushed write. Any one of them can be the source, but only one is kept because they may
+// differ.
 //
 // If the last attachment did not end cleanly, the other replicas may differ from the source in the
 // writes that were in flight, so they leave the set and are resynced.

@@ -28,8 +28,8 @@ const (
 
 // replicaConn is one connection of a session with a remote replica.
 type replicaConn struct {
-	// session is the replica's ID for the session. It is 0 if this server may only seal the
-	// replica, which then closes the connection.
+	// session is the ID that the replica assigned to the session. It is 0 if this server is allowed
+	// only to seal the replica, in which case the replica closes the connection after sealing.
 	session uint64
 	// load is the total data size of the outstanding messages, in bytes.
 	load atomic.Int64
@@ -41,7 +41,7 @@ type replicaConn struct {
 	done         chan struct{} // closed when the connection has failed
 	queue        chan *Message
 	// written is closed when the writer goroutine has exited. From then on the writer accesses no
-	// message data, and every queued message is in pending.
+	// message data, and every message that was queued is registered in the pending field.
 	written chan struct{}
 
 	writing sync.Mutex // guards out and corked
@@ -52,8 +52,8 @@ type replicaConn struct {
 	err     error // why the connection ended
 	nextID  uint64
 	pending map[uint64]*Message
-	// used is set if a message was sent since the last ping. idle is set while no response is due
-	// and there is no read deadline.
+	// used is true if a message was sent since the last ping. idle is true while no response is
+	// expected and the connection has no read deadline.
 	used, idle bool
 	pings      *time.Ticker
 }
@@ -109,8 +109,8 @@ func (l *replicaConn) hello(g wire.Greeting) (wire.Info, error) {
 // the messages.
 const maxInlinePending = 3
 
-// Send queues a message for the writer, or writes it directly if now is set. The queue can hold
-// everything that a primary has in flight.
+// Send queues a message for the writer goroutine, or writes it directly if the now argument is
+// true. The queue is large enough for all messages that a primary has in flight.
 func (l *replicaConn) Send(m *Message, now bool) {
 	l.load.Add(int64(len(m.Data)))
 	if now && l.sendNow(m) {
@@ -265,8 +265,8 @@ func (l *replicaConn) sendAll(m *Message) {
 	l.flush()
 }
 
-// send writes one message. After an error it only registers the message, so that the reader fails
-// it.
+// send writes one message to the connection. If the connection has already failed, send only
+// registers the message as pending, so that the reader goroutine completes it with an error.
 func (l *replicaConn) send(m *Message) {
 	l.mu.Lock()
 	h := l.expect(m)

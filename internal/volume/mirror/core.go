@@ -22,11 +22,11 @@ type Config struct {
 	// ServerID is the primary's server. Replicas on it are local; there can be two while a replica
 	// moves to another disk.
 	ServerID string
-	// Continue means that the previous attachment's workload keeps running on this one, so it must
-	// see every acknowledged write, flushed or not.
+	// Continue is true if the workload that used the previous attachment is still running and will
+	// use this attachment. That workload must see every acknowledged write, flushed or not.
 	Continue bool
-	// Timeout is how long attach waits for unresponsive in-sync replicas once a possible source has
-	// responded.
+	// Timeout is how long a new attachment waits for unresponsive in-sync replicas, once a replica
+	// that could be the resync source has responded.
 	Timeout time.Duration
 	// DropAfter is how long an in-sync replica may be unreachable before the primary removes it
 	// from the set. Writes wait for it until then.
@@ -34,19 +34,22 @@ type Config struct {
 	// StallAfter is how long a connected replica may leave a request unanswered before it counts as
 	// unreachable.
 	StallAfter time.Duration
-	// A replica whose responses lag another's by more than LateThreshold for SlowAfter leaves the
-	// in-sync set. It is resynced after SlowBackoff, which doubles with each repetition (slow.go).
+	// A replica is removed from the in-sync set as slow if, for a period of SlowAfter, its
+	// responses arrive more than LateThreshold later than another replica's. It is resynced after a
+	// delay of SlowBackoff, which doubles each time that this recurs (slow.go).
 	LateThreshold, SlowAfter, SlowBackoff time.Duration
 	// RetryAfter is the delay before retrying a write to a full disk or a failed resync.
 	RetryAfter time.Duration
 	// RollEvery is how long writes are stamped with one generation before the primary starts (rolls
 	// to) the next. After a failure, the data written since the second-to-last roll is resynced.
 	RollEvery time.Duration
-	// FlushStreak is the number of consecutive flushes, each following a single write, after which
-	// the next flush is predicted (flush.go). Zero disables prediction.
+	// FlushStreak is how many times in a row a client must flush after a single write before the
+	// primary expects another flush and sends the next write with FUA (flush.go). Zero disables
+	// this prediction.
 	FlushStreak int
-	// Grain is the unit of change lists and resync copies, in bytes. Chunks is the number of
-	// concurrent copies per resyncing replica while the volume is idle.
+	// Grain is the size in bytes of the unit in which a resync lists changed data and copies it.
+	// Chunks is how many such units are copied concurrently to each resyncing replica while the
+	// volume is idle.
 	Grain  int64
 	Chunks int
 	// ScrubRate is the scrub speed in bytes per second.
@@ -126,7 +129,8 @@ type Core struct {
 	phase phase
 	err   error
 
-	// There are at most 32 peers, because an operation's masks have one bit for each.
+	// peers holds the state of each replica. There are at most 32, because each operation tracks
+	// the replicas in 32-bit masks.
 	peers []*peer
 	set   []Member // the in-sync set in the catalog
 	// volume is the latest known record.
@@ -343,8 +347,8 @@ func (c *Core) tryRelease() {
 	}
 }
 
-// end stops the attachment. Outstanding requests fail with ErrClosed and may or may not have taken
-// effect.
+// end stops the attachment. Outstanding requests fail with ErrClosed, and it is unknown whether
+// they took effect.
 func (c *Core) end(err error, clean bool) {
 	if c.phase == ended {
 		return
@@ -369,7 +373,7 @@ func errOr(err, other error) error {
 	return other
 }
 
-// tryOpen starts serving once the source is known.
+// tryOpen starts serving requests once the replica that will be the resync source is known.
 func (c *Core) tryOpen() {
 	answers := map[uint32]replicaProbe{}
 	anyUp := false
@@ -421,8 +425,9 @@ func (c *Core) tryOpen() {
 	c.startBlocked()
 }
 
-// reopen returns to the opening phase if the chosen source was lost before the catalog recorded the
-// choice. The source must then be chosen again, because another replica may have more data.
+// reopen restarts the choice of the resync source (the opening phase) if the chosen replica was
+// lost before the catalog recorded the choice. A new choice is needed because another replica may
+// have more data.
 func (c *Core) reopen() {
 	for _, p := range c.peers {
 		if p.role == member && !p.healthy() {
@@ -441,7 +446,8 @@ func (c *Core) reopen() {
 	c.settleAll()
 }
 
-// brokenAnswers falsifies the input of choose according to Config.Break. It is for tests.
+// brokenAnswers falsifies the arguments for the choose function, as selected by Config.Break. It
+// lets tests violate protocol rules on purpose.
 func (c *Core) brokenAnswers(answers map[uint32]replicaProbe) ([]Member, map[uint32]replicaProbe) {
 	set := slices.Clone(c.set)
 	for _, p := range c.peers {

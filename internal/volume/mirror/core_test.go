@@ -84,9 +84,10 @@ func TestGrowthOnFullDisk(t *testing.T) {
 	}
 }
 
-// A resync does not start until the previous attempt's outcome is in the record. Otherwise it could
-// use an outdated base generation. The next primary can detect that a replica was emptied only if
-// its base generation is no later than the one with which the replica was emptied.
+// A resync does not start until the previous attempt's outcome is in the volume's record. Otherwise
+// it could use an outdated base generation (the generation from which changes are copied). This
+// matters if the resync erases the replica: the next primary detects the erasure only if it uses
+// the same base generation or an earlier one.
 func TestResyncWaitsForPreviousOutcome(t *testing.T) {
 	v := testVolume(inSyncState, behindState)
 	v.Replicas[1].EqualBefore = 2

@@ -8,28 +8,30 @@ import (
 // Effect is one action that Core asks its caller (Attachment or the simulation) to perform. Exactly
 // one group of fields is set.
 type Effect struct {
-	// Send sends Message to replica Peer in Session. The response must be passed to Core.Reply with
-	// the same ID.
+	// Send asks the caller to send the Message field to the replica identified by the Peer and
+	// Session fields. The caller must pass the response to Core.Reply with the same ID.
 	Send    bool
 	Peer    uint32
 	Session uint64
 	ID      uint64
 	wire.Message
 
-	// Dial keeps trying to connect to Peer and reports PeerUp. Hangup ends the session with Peer,
-	// reports PeerDown and dials again. Drop ends the session without redialing; with Clean, it
-	// marks the close as clean.
+	// Dial asks the caller to keep trying to connect to the replica Peer, and then to call
+	// Core.PeerUp. Hangup asks it to end the session with Peer, call Core.PeerDown and dial again.
+	// Drop asks it to end the session without redialing. Clean, together with Drop, marks the
+	// session as cleanly closed.
 	Dial, Hangup, Drop, Clean bool
 
 	// Complete completes the request with Err.
 	Complete *volume.Request
 	Err      error
 
-	// Propose updates the record and then calls Committed or Deposed.
+	// Propose asks the caller to apply a change to the volume's record, and then to call
+	// Core.Committed or Core.Deposed.
 	Propose *Proposal
 
-	// Meet waits at a group barrier and calls Met once all volumes have arrived or the wait has
-	// failed.
+	// Meet asks the caller to wait for the other volumes of a group snapshot, and to call Core.Met
+	// once all have arrived or the wait has failed.
 	Meet *Rendezvous
 
 	// Grown is the volume's new size in bytes, or 0 if it is unchanged.

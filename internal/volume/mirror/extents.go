@@ -10,8 +10,8 @@ type extent struct {
 const maxExtents = 512
 
 // Extents implements nbd.Extents if the primary's own server has an in-sync replica, and otherwise
-// reports nothing. To meet that interface's guarantees, the replica must be trusted both before and
-// after the lookup, so that it had every acknowledged write in between.
+// reports nothing. That interface requires the result to reflect every acknowledged write, so
+// Extents checks both before and after the lookup that the replica has all such writes.
 func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero bool) (more bool)) error {
 	link := a.trustedLocalLink()
 	if link == nil {
@@ -45,8 +45,8 @@ func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero b
 	return nil
 }
 
-// trustedLocalLink returns the link to the replica on this server, or nil if that replica is not
-// currently trusted.
+// trustedLocalLink returns the link to the replica on this server, or nil unless that replica
+// currently has every acknowledged write.
 func (a *Attachment) trustedLocalLink() *localLink {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -13,12 +13,12 @@ import (
 
 // flushState tracks which changes have been flushed.
 type flushState struct {
-	// plain counts the changes sent without FUA, and covered is how many of them are durable on all
-	// in-sync replicas. plain starts higher than covered, because the previous primary may have
-	// left unflushed changes.
+	// plain counts the modifying requests that were sent without FUA. covered counts those that
+	// have since become durable on all in-sync replicas. Initially plain is higher than covered,
+	// because the previous primary may have left unflushed writes.
 	plain, covered uint64
-	// changes counts the client's changes since its last flush. streak counts the consecutive
-	// flushes that followed exactly one change.
+	// changes counts the client's modifying requests since its last flush. streak counts how many
+	// flushes in a row each followed exactly one such request.
 	changes, streak int
 }
 

@@ -9,9 +9,9 @@ import (
 )
 
 func TestFlushPrediction(t *testing.T) {
-	// Each letter of user is a client request: write (w), flush (f) or read (r). The corresponding
-	// letter of asked is what the replica receives: the same request, a write with FUA (W), or
-	// nothing (-).
+	// Each letter in the user field is a client request: write (w), flush (f) or read (r). The
+	// letter at the same position in the asked field is what the replica receives: the same
+	// request, a write with FUA (W), or nothing (-).
 	for name, tt := range map[string]struct{ user, asked string }{
 		"the first flush is always sent":  {"ff", "f-"},
 		"log writes":                      {"wfwfwfwfwfwrf", "wfwfwfwfW-Wr-"},

@@ -16,9 +16,9 @@ type resizeState struct {
 	done   bool // all in-sync replicas have grown
 }
 
-// tryGrow starts a resize that the record requests. A resize and the start of a resync exclude each
-// other, because BeginSync carries the size. A resize also waits for outstanding checksum requests,
-// because it changes the length of the last region.
+// tryGrow starts a resize if the volume's record requests one. A resize never overlaps the start of
+// a resync, because the BeginSync message includes the volume's size. A resize also waits for
+// outstanding checksum requests, because it changes the length of the last region.
 func (c *Core) tryGrow() {
 	g := &c.grow
 	if g.active || c.volume.GetDesiredSizeBytes() <= uint64(c.cfg.Size) || c.anyRole(starting) || c.scrub.busy || c.scrub.repairing > 0 {
@@ -45,7 +45,8 @@ func (c *Core) grown(v *argonv1.Volume, to uint64) {
 			c.dropBlocked(p)
 			cp.todo, cp.inFlight, cp.listing, cp.listedTo, cp.total = nil, nil, false, 0, 0
 		default:
-			// The new range is already equal: it is empty, and the replica receives every write.
+			// The resync need not copy the added range, because the range starts out empty and the
+			// replica receives every new write.
 			more := make([]byte, wire.BitBytes(c.cfg.Size, c.cfg.Grain)-int64(len(cp.todo)))
 			cp.todo, cp.inFlight, cp.listedTo = append(cp.todo, more...), append(cp.inFlight, more...), c.cfg.Size
 		}

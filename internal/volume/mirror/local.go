@@ -47,8 +47,8 @@ type localLink struct {
 
 	mu     sync.Mutex
 	closed bool
-	// Workers are started on demand, up to depth. load is the number of queued and in-flight
-	// messages.
+	// Worker goroutines are started on demand. workers is their current number, and depth is the
+	// maximum. load is the number of queued and in-flight messages.
 	workers, depth int
 	load           atomic.Int32
 }

@@ -21,8 +21,8 @@ const (
 	unlocked lock = iota
 	// shared allows concurrent reads.
 	shared
-	// quiesced allows concurrent reads but no other operation. It captures a point in time of the
-	// whole volume.
+	// quiesced is the lock mode that allows concurrent reads but no other operation. It is used to
+	// capture the whole volume at one point in time.
 	quiesced
 	exclusive
 )
@@ -33,13 +33,15 @@ type recipients uint8
 const (
 	// oneMember is any one member of the in-sync set, for reads.
 	oneMember recipients = iota
-	// members is every replica whose response is required for an acknowledgment.
+	// members selects every replica that must respond before a request is acknowledged.
 	members
-	// nextMembers is the replicas that the next in-sync set will have.
+	// nextMembers selects the replicas that will be in the next in-sync set.
 	nextMembers
-	// writers is members plus the resyncing replicas that receive every write.
+	// writers selects the same replicas as the members constant, plus the resyncing replicas that
+	// receive every write.
 	writers
-	// everyone is writers plus the replicas that are catching up with a snapshot.
+	// everyone selects the same replicas as the writers constant, plus the resyncing replicas that
+	// are still copying a snapshot.
 	everyone
 	// targetOnly is the replica being resynced.
 	targetOnly
@@ -59,8 +61,9 @@ type op struct {
 	fua      bool              // the change is durable when acknowledged
 	data     []byte            // data read or written; the request's buffer or the operation's own
 	each     map[uint32][]byte // per-peer response buffers, if all peers are read
-	// generation is the stamp of a change. If it is 0, it is set from the clock when the operation
-	// starts. For a change list it is the starting generation.
+	// generation is the generation with which a modifying operation stamps its data. If it is 0, it
+	// is set to the volume's current generation when the operation starts. For a request that lists
+	// changed regions, it is the oldest generation to include.
 	generation uint64
 	info       wire.Info // response to BeginSync
 
@@ -70,7 +73,8 @@ type op struct {
 	full    uint32 // peers that are out of space; retried at retryAt
 	damaged uint32 // members whose copy of the range is damaged
 	retryAt time.Duration
-	// started is the start time. first is when the first member responded, or 0.
+	// started is when the operation started. first is when the first in-sync replica responded, or
+	// 0 if none has.
 	started, first time.Duration
 	reader         *peer // replica serving the read; nil if none is available
 	target         *peer // resync target
@@ -83,7 +87,8 @@ type op struct {
 
 	// onLocked, if set, is called instead of sending the operation once it has its lock.
 	onLocked func(*op)
-	// read is called when a member has served the read. It must finish or continue the operation.
+	// read is a callback that runs when an in-sync replica has served the read. The callback must
+	// either finish the operation or continue it.
 	read func(*op)
 	// then is called when the operation has ended, whatever the outcome.
 	then func(*op)
@@ -96,10 +101,11 @@ func conflict(a, b *op) bool {
 	return a.lock+b.lock > shared+quiesced // shared is compatible with shared and quiesced
 }
 
-// changes reports whether o modifies the members' data.
+// changes reports whether o modifies the data on the in-sync replicas.
 func (o *op) changes() bool { return o.to != targetOnly && o.verb.Changes() }
 
-// current reports whether o belongs to its target's current resync attempt.
+// current reports whether o belongs to the resync attempt that is currently running for the replica
+// o.target.
 func (o *op) current() bool { return o.target != nil && o.run == o.target.run }
 
 // Submit accepts a client request.
@@ -279,7 +285,7 @@ func (c *Core) send(o *op, p *peer) {
 	c.emit(e)
 }
 
-// assignReader sends a read to a member, preferring a local one.
+// assignReader sends a read to an in-sync replica, preferring one on this server.
 func (c *Core) assignReader(o *op) {
 	o.reader = nil
 	for _, p := range c.peers {

@@ -19,8 +19,8 @@ const (
 	outside role = iota
 	// A starting replica has been asked to begin a resync.
 	starting
-	// A replica in the catching role is catching up on the snapshots that it lacks. It receives no
-	// new writes yet.
+	// The catching role is for a resyncing replica that is still copying the snapshots that it
+	// lacks. Such a replica receives no new writes yet.
 	catching
 	// A syncing replica is being resynced and receives every new write.
 	syncing
@@ -51,7 +51,8 @@ type peer struct {
 	outstanding int  // number of outstanding messages
 	lastHeard   time.Duration
 
-	// Member state: the incarnation recorded in the set, and why the replica must leave it.
+	// These fields apply to a replica in the in-sync set. They hold the incarnation that the
+	// catalog records for it and, if it must leave the set, the reason.
 	incarnation uint64
 	lost        bool
 	failed      bool
@@ -62,7 +63,8 @@ type peer struct {
 	// retiring is set if the record asks for the replica to leave the set.
 	retiring bool
 
-	// Resync state. run distinguishes the operations of successive attempts.
+	// These fields hold the replica's resync state. The run field numbers the resync attempts, so
+	// that operations from an earlier attempt can be recognized.
 	behind   bool // the record calls for a resync
 	run      int
 	copy     *resyncState // nil if outside, member or leaving
@@ -172,7 +174,7 @@ func (c *Core) requiredMask() uint32 {
 	return m
 }
 
-// desiredMask returns the peer bits of desiredSet.
+// desiredMask returns the replicas of Core.desiredSet as a bit mask with one bit per replica.
 func (c *Core) desiredMask() uint32 {
 	var m uint32
 	for _, p := range c.peers {
@@ -308,8 +310,9 @@ func (c *Core) PeerAhead(now time.Duration, id uint32, sealed uint64) []Effect {
 	})
 }
 
-// ServerGone tells the core whether a server is known to be down, so that it need not wait for that
-// server's replicas. This only shortens waits; no acknowledgment depends on it being accurate.
+// ServerGone tells the Core whether a server is known to be down, so that the Core need not wait
+// for that server's replicas. The information only shortens waits. Acknowledgments remain correct
+// even if it is wrong.
 func (c *Core) ServerGone(now time.Duration, serverID string, gone bool) []Effect {
 	return c.event(now, func() {
 		for _, p := range c.peers {
@@ -384,8 +387,9 @@ func (c *Core) evictMembers() {
 		}
 	}
 	if members == 0 && c.proposed == nil && c.phase == serving && len(c.desiredSet()) == 0 {
-		// The replica that was meant to remain failed before the set change was committed. Only
-		// leaving replicas are left, and cancelEvictions could not restore any of them.
+		// The replica that was meant to stay in the in-sync set failed before the change to the set
+		// was committed. All other replicas in the set were already being removed from it, and
+		// cancelEvictions could not restore any of them.
 		for _, p := range c.peers {
 			if p.role == leaving && p.lost && c.inSet(p.id) {
 				members, lostMembers = members+1, lostMembers+1
@@ -429,9 +433,11 @@ func (c *Core) retire() {
 // retired is the reason recorded for a replica that was asked to leave.
 const retired = "retired because enough other replicas are in sync"
 
-// cancelEvictions makes the leaving replicas members again if no remaining replica is healthy and
-// the record still lists them as in sync. It does nothing in the settling phase, where they may
-// differ from the source; reopen chooses another source instead.
+// cancelEvictions stops the removal of replicas from the in-sync set if none of the replicas that
+// would remain is healthy. It restores only replicas that the record still lists as in sync. It
+// does nothing until the catalog has recorded the choice of resync source (the settling phase),
+// because the replicas may then differ from the source. In that phase, Core.reopen chooses another
+// source instead.
 func (c *Core) cancelEvictions() {
 	if c.phase == settling || c.proposed != nil || slices.ContainsFunc(c.peers, (*peer).healthy) {
 		return

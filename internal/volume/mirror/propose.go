@@ -12,12 +12,12 @@ import (
 // This file proposes changes to the in-sync set, and other record updates such as resync progress,
 // to the catalog. Only one proposal is in flight at a time.
 
-// tryPropose proposes the in-sync set that the peers' states call for.
+// tryPropose proposes to the catalog the in-sync set that matches the replicas' current states.
 //
 // Before a replica leaves the set, the remaining replicas are flushed while acknowledgments are
-// held back. This guards against a remaining replica that has just lost power without being
-// detected. In that case the flush fails, and the leaving replica is still in the set with all of
-// its data. After a successful flush, a power loss cannot lose an acknowledged write.
+// held back. This guards against an undetected power loss on a remaining replica. In that case the
+// flush fails, and the leaving replica is still in the set with all of its data. After a successful
+// flush, a power loss cannot lose an acknowledged write.
 func (c *Core) tryPropose() {
 	want := c.desiredSet()
 	if c.proposed != nil || c.untouched || len(want) == 0 {
@@ -39,7 +39,8 @@ func (c *Core) tryPropose() {
 	c.propose(Proposal{InSync: want, Reasons: c.reasons()})
 }
 
-// removes reports whether want omits a recorded member.
+// removes reports whether the proposed in-sync set, want, lacks a replica that the catalog records
+// as in sync.
 func (c *Core) removes(want []Member) bool {
 	return slices.ContainsFunc(c.set, func(m Member) bool {
 		return !slices.ContainsFunc(want, func(w Member) bool { return w.ID == m.ID })
@@ -51,7 +52,8 @@ func (c *Core) anyLeaving() bool {
 	return slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role == leaving })
 }
 
-// hasUpdates reports whether there is anything to record other than the set.
+// hasUpdates reports whether any change other than to the in-sync set is waiting to be written to
+// the volume's record.
 func (c *Core) hasUpdates() bool {
 	return len(c.recordableFacts()) > 0 || c.take.flushed || c.grow.done || c.rollback.flushed || c.scrub.flushed
 }
@@ -143,7 +145,7 @@ func (c *Core) adoptSet() {
 	}
 }
 
-// desiredSet returns the in-sync set that the peers' states call for.
+// desiredSet returns the replicas that should be in the in-sync set, given their current states.
 func (c *Core) desiredSet() []Member {
 	var ms []Member
 	for _, p := range c.peers {

@@ -50,9 +50,9 @@ type Proposal struct {
 }
 
 // FirstGeneration is the generation of a volume's first attachment, so no write has an older
-// generation. A replica that has only the volume's initial content (its base, or zeros) therefore
-// differs from the other replicas only by writes of this generation or later, no matter when it is
-// created.
+// generation. Consider a replica that holds only the volume's initial content (its base, or zeros).
+// No matter when it was created, it differs from the other replicas only by writes of
+// FirstGeneration or later.
 const FirstGeneration = 1
 
 // Take assigns the volume to a new primary and increments the epoch. It reports whether the
@@ -116,11 +116,13 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 type fact struct {
 	// emptied is a replica that has lost all of its data and snapshots.
 	emptied uint32
-	// reached is a replica that has a complete, flushed copy of snapshot and equals it except for
-	// later resync writes.
+	// reached is the ID of a replica that now has a complete, flushed copy of the snapshot whose ID
+	// is in the snapshot field. The replica's data equals that snapshot, except for what the resync
+	// has written since.
 	reached, snapshot uint32
-	// copied is a replica whose resync has reached byte offset to. Data before that offset can
-	// differ only if it was written in generation base or later.
+	// copied is the ID of a replica whose resync has progressed to the byte offset in the "to"
+	// field. Data before that offset can differ from the source only if it was written in the
+	// generation in the "base" field, or later.
 	copied uint32
 	to     uint64
 	base   uint64
@@ -191,8 +193,9 @@ func outOfSyncReplica(v *argonv1.Volume, id uint32) *argonv1.Replica {
 	return nil
 }
 
-// Promote makes one replica the entire in-sync set, in an epoch above any that a replica has seen.
-// It is an explicit operator action: writes that only other replicas have are lost.
+// Promote makes one replica the only member of the in-sync set, and raises the volume's epoch above
+// every epoch that a replica has seen. Only an operator can request this, because writes that exist
+// only on other replicas are lost.
 func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	if !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetId() == m.ID }) {
 		return fmt.Errorf("volume %s has no replica %d", v.GetMeta().GetName(), m.ID)

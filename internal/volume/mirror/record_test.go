@@ -94,8 +94,9 @@ func TestPromote(t *testing.T) {
 	}
 }
 
-// A replica that leaves the in-sync set inherits the volume's EqualBefore. It must never get a
-// later generation than the one up to which it was known to be equal.
+// A replica that leaves the in-sync set inherits the volume's equal-before generation. The
+// inherited value must never be later than the last generation in which the replica was known to
+// match the others.
 func TestEqualBefore(t *testing.T) {
 	now := time.Unix(9, 0)
 	v := testVolume(inSyncState, inSyncState, inSyncState, behindState)

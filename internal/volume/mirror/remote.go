@@ -102,7 +102,8 @@ func (l *remoteLink) bulkConn() *replicaConn {
 	if len(l.extra) > 0 {
 		best = slices.MinFunc(l.extra, func(a, b *replicaConn) int { return cmp.Compare(a.load.Load(), b.load.Load()) })
 	}
-	// Joining session 0 would seal the replica again, and so end the current session.
+	// Do not open another connection if the session ID is 0. A handshake with that ID would seal
+	// the replica again, which would end the current session.
 	if best.load.Load() >= saturatedBytes && len(l.extra) < l.remote.ExtraConns && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
 		l.joining = true
 		l.wg.Go(l.join)

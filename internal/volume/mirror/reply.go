@@ -78,7 +78,8 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 	case p.resyncing() || p.role == joining && !p.caughtUp:
 		c.failResync(p, err)
 	case errors.Is(err, volume.ErrDeposed):
-		// The Attachment that drives the core detects this and calls Deposed.
+		// Nothing needs to be done here. The Attachment that runs this Core detects the condition
+		// and calls Core.Deposed.
 	case out == wire.NoSnapshot:
 		// The snapshot was deleted. The code that submitted the op learns that from the volume's
 		// record.
@@ -87,7 +88,8 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)
 		o.pending &^= p.bit
 	case out == wire.Damaged && o.verb == wire.Repair:
-		// The damage is in the base. A scrub of the volume that owns the base repairs it.
+		// The damaged data is in the image or snapshot that this volume was cloned from. It is
+		// repaired by a scrub of the volume that owns that base.
 		o.pending, o.err = o.pending&^p.bit, err
 	default:
 		c.markDiskFailed(p, "disk", err)

@@ -56,12 +56,14 @@ type resyncState struct {
 	total   int64
 	started time.Duration
 
-	// ending is set while the steps after the last chunk are in progress.
+	// ending is true while the resync performs its final steps, after the last chunk has been
+	// copied.
 	ending bool
 }
 
-// startBase returns the base generation to send with BeginSync. A result of 0 empties the replica,
-// and is returned only if the replica has neither a base nor data from an earlier partial resync.
+// startBase returns the generation to send with BeginSync, from which changes will be copied. A
+// result of 0 makes the replica erase its data. It is returned only if no such generation is known,
+// either for the replica itself or from an earlier partial resync.
 func (cp *resyncState) startBase() uint64 { return cmp.Or(cp.resumeBase, cp.base) }
 
 // resyncing reports whether the replica is being resynced.
@@ -85,8 +87,9 @@ func (c *Core) tryResync() {
 }
 
 // mayResync reports whether a replica's resync should start. The outcome of the replica's previous
-// resync must be in the catalog first. If this resync empties the replica, the next primary detects
-// that from the base generation, so it must not start from a later base.
+// resync must be in the catalog first, so that this resync and the next primary agree on the base
+// generation (the generation from which changes are copied). If this resync erases the replica, a
+// next primary that used a later base generation would not detect the erasure.
 func (c *Core) mayResync(p *peer) bool {
 	return p.role == outside && p.behind && p.session != 0 && !p.closing && p.outstanding == 0 && c.now >= p.nextCopy &&
 		!c.inSet(p.id) && !c.grow.active && !slices.ContainsFunc(c.facts, func(f fact) bool { return f.about(p.id) })
@@ -142,7 +145,8 @@ func (c *Core) nextView(p *peer) *argonv1.Snapshot {
 	return nil
 }
 
-// nextPhase starts copying the next snapshot, or the live volume.
+// nextPhase starts the next phase of a resync, which copies either the next snapshot or the live
+// volume.
 func (c *Core) nextPhase(p *peer) {
 	cp := p.copy
 	cp.todo, cp.inFlight, cp.listing, cp.listedTo, cp.ending = nil, nil, false, 0, false
@@ -155,8 +159,8 @@ func (c *Core) nextPhase(p *peer) {
 		return
 	}
 	p.role = syncing
-	// Writes that started before this point were not sent to the replica, and appear in the
-	// source's change list only once they complete.
+	// Remember which writes started before this point. They were not sent to the resyncing replica,
+	// and the source replica lists them as changed only once they complete.
 	cp.mark = c.nextID
 	if c.breaks(BreakEnterEarly) {
 		cp.todo, cp.listedTo = make([]byte, wire.BitBytes(c.cfg.Size, c.cfg.Grain)), c.cfg.Size
@@ -172,9 +176,9 @@ func (c *Core) copySize(p *peer) int64 {
 	return c.cfg.Size
 }
 
-// snapshotTaken moves replicas in the syncing role back to the catching role, to copy the new
-// snapshot. At this instant, each such replica differs from the snapshot exactly in the grains that
-// are still to be copied.
+// snapshotTaken makes the replicas that were copying the live volume (the syncing role) copy the
+// new snapshot first (the catching role). At this instant, each such replica differs from the
+// snapshot exactly in the regions that its resync has not copied yet.
 func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 	for _, p := range c.peers {
 		if p.role != syncing {
@@ -192,10 +196,11 @@ func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 	}
 }
 
-// maxList is the maximum number of grains in one change list request.
+// maxList is the maximum number of regions (units of Config.Grain bytes) that one request for
+// changed regions covers.
 const maxList = 1 << 18
 
-// list requests the next part of the change list.
+// list requests the next part of the list of changed regions that a resync must copy.
 func (c *Core) list(p *peer) {
 	cp := p.copy
 	if cp.listing || cp.view == nil && c.changesUpTo(cp.mark) {
@@ -213,9 +218,9 @@ func (c *Core) list(p *peer) {
 	})
 }
 
-// sourceListed handles a member's change list and then requests the target replica's own, unless
-// the target was emptied. The target may have writes that no member has, from requests that were
-// never acknowledged.
+// sourceListed handles the list of changed regions from an in-sync replica. It then requests the
+// same list from the replica being resynced, unless that replica was erased. The second list is
+// needed because that replica may hold unacknowledged writes that no in-sync replica has.
 func (c *Core) sourceListed(o *op) {
 	p := o.target
 	if c.finishIfAborted(o) {
@@ -232,7 +237,8 @@ func (c *Core) sourceListed(o *op) {
 	c.send(o, p)
 }
 
-// listed merges the target's change list with the source's.
+// listed merges the changed regions reported by the replica being resynced with those reported by
+// the resync source.
 func (c *Core) listed(o *op, source []byte) {
 	if !o.current() {
 		return
@@ -280,8 +286,9 @@ func (c *Core) advanceCopy(p *peer) {
 // busyWindow is how long after a request the volume counts as busy.
 const busyWindow = 200 * time.Millisecond
 
-// maxChunks returns how many chunks may be in flight. While the volume is busy it allows one at a
-// time, each followed by a pause as long as the chunk took.
+// maxChunks returns how many chunks a resync may copy concurrently. While clients are using the
+// volume, it allows only one at a time, and each copy is followed by a pause that lasts as long as
+// the copy did.
 func (c *Core) maxChunks(cp *resyncState) int {
 	switch {
 	case c.lastRequest == 0 || c.now-c.lastRequest > busyWindow:
@@ -292,7 +299,8 @@ func (c *Core) maxChunks(cp *resyncState) int {
 	return 1
 }
 
-// nextChunk returns the offset of the next grain to copy, or false if there is none to start.
+// nextChunk returns the offset of the next region for the resync to copy. ok is false if no copy
+// can be started.
 func (c *Core) nextChunk(cp *resyncState, size int64) (off int64, ok bool) {
 	for ; cp.cursor < size; cp.cursor += c.cfg.Grain {
 		if g := cp.cursor / c.cfg.Grain; hasBit(cp.todo, g) && !hasBit(cp.inFlight, g) {
@@ -320,8 +328,9 @@ func (c *Core) copyChunk(p *peer, off, n int64) {
 	c.submit(o)
 }
 
-// chunkRead writes a chunk after it has been read. A zero chunk is sent without data, or skipped if
-// the replica was emptied.
+// chunkRead writes a chunk to the resyncing replica after it has been read from the source. An
+// all-zero chunk is sent without data, or skipped if the replica was erased at the start of the
+// resync.
 func (c *Core) chunkRead(o *op) {
 	p := o.target
 	if c.finishIfAborted(o) {
@@ -370,7 +379,7 @@ func (c *Core) chunkDone(o *op, startedAt time.Duration) {
 	cp.pauseTo = c.now + (c.now - startedAt)
 }
 
-// copyDone starts the next step once all grains have been copied.
+// copyDone starts the next step of a resync once all changed regions have been copied.
 func (c *Core) copyDone(p *peer) {
 	if p.role == syncing {
 		p.role, p.copy.mark, p.copy.ending = joining, c.nextID, false
@@ -398,9 +407,10 @@ func (c *Core) snapshotCopied(o *op) {
 	c.nextPhase(p)
 }
 
-// resyncProgress returns the progress that can be recorded once the replica has been flushed. Up to
-// offset f.to, the replica then equals the source, except for writes of generation f.base or later.
-// ok is false if there is no progress worth recording.
+// resyncProgress returns the progress of a resync, which can be recorded in the catalog once the
+// replica has been flushed. After that flush, the replica equals the source up to the offset f.to,
+// except for writes of generation f.base or later. ok is false if there is no progress worth
+// recording.
 func (c *Core) resyncProgress(p *peer, generation uint64) (f fact, ok bool) {
 	cp := p.copy
 	if p.role != catching && p.role != syncing || cp.listing || cp.listedTo < c.copySize(p) {
@@ -417,8 +427,9 @@ func (c *Core) resyncProgress(p *peer, generation uint64) (f fact, ok bool) {
 	return fact{copied: p.id, to: uint64(to), base: generation}, to > 0
 }
 
-// tryJoin ends a resync once all requests sent before the copy finished have completed, because the
-// final flush must cover them.
+// tryJoin ends a resync so that the replica can join the in-sync set. It first waits for all
+// requests that were sent before the copy finished, because the resync's final flush must cover
+// them.
 func (c *Core) tryJoin(p *peer) {
 	if p.copy.ending || p.caughtUp {
 		return
@@ -453,8 +464,8 @@ func (c *Core) abortResync(p *peer) {
 	c.settleAll()
 }
 
-// stopResync aborts a resync because the attachment is ending. A replica that is waiting only for
-// the catalog may still join the in-sync set.
+// stopResync aborts a resync because the attachment is ending. It does not abort a finished resync
+// that only has to be recorded in the catalog, so that replica may still join the in-sync set.
 func (c *Core) stopResync(p *peer) {
 	if p.resyncing() || p.role == joining && !p.caughtUp {
 		c.abortResync(p)

@@ -17,17 +17,19 @@ import (
 // generation or a later one.
 type clock struct {
 	generation uint64
-	// used is set if a roll is worthwhile, because a write was stamped with this generation or a
-	// replica joined the set.
+	// used is true if it is worth starting a new generation, because a write was stamped with the
+	// current one or a replica joined the in-sync set.
 	used bool
 	// last is the start time of the last roll.
 	last time.Duration
-	// rollingTo is the target generation of the roll in progress, or 0. The roll first waits for
-	// all modifying ops with IDs up to mark, and then for the op in flush.
+	// rollingTo is the new generation that the primary is switching to, or 0 if no switch is in
+	// progress. The switch first waits for all modifying operations whose ID is at most the mark
+	// field, and then for the operation in the flush field.
 	rollingTo uint64
 	mark      uint64
 	flush     *op
-	// reached holds the progress of each resync when the flush started.
+	// reached holds the progress that each resync had made when the flush for the switch to a new
+	// generation started.
 	reached map[*peer]resyncCheckpoint
 	// equalBefore is the newest generation such that all earlier writes are identical and flushed
 	// on all replicas. recorded is the value of equalBefore in the catalog.
@@ -40,7 +42,8 @@ type resyncCheckpoint struct {
 	fact fact
 }
 
-// tryRoll starts a roll when one is due and advances a roll in progress.
+// tryRoll starts the switch to a new generation (a roll) when one is due, and advances a switch
+// that is in progress.
 func (c *Core) tryRoll() {
 	k := &c.clock
 	switch {
@@ -63,17 +66,19 @@ func (c *Core) tryRoll() {
 	}
 }
 
-// RollPending reports whether an idle volume still needs a roll, or has yet to record its last one.
+// RollPending reports whether an idle volume still needs to start a new generation, or has yet to
+// record its latest equal-before generation in the catalog.
 func (c *Core) RollPending() bool { return c.clock.used || c.clock.equalBefore > c.clock.recorded }
 
-// rolled updates the clock after a proposal was committed. c.set is still the previous set.
+// rolled updates the generation state after the catalog has committed the proposal p. When it is
+// called, c.set still holds the previous in-sync set.
 func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {
 	k := &c.clock
 	k.generation = max(k.generation, v.GetGeneration())
 	k.recorded = max(k.recorded, p.EqualBefore)
 	if p.Generation == 0 {
-		// A replica that has just joined the set now equals the others. Roll soon, so that the
-		// catalog records this.
+		// A replica that has just joined the in-sync set now equals the others. Start a new
+		// generation soon, so that the catalog records that they are equal.
 		k.used = k.used || !sameSet(c.set, p.InSync)
 		return
 	}
@@ -99,7 +104,8 @@ func (c *Core) rollFlushed(o *op) {
 	k.reached = nil
 }
 
-// changesUpTo reports whether a change with an ID up to mark is in flight.
+// changesUpTo reports whether a modifying operation is in flight whose ID is at most the mark
+// argument.
 func (c *Core) changesUpTo(mark uint64) bool {
 	return slices.ContainsFunc(c.inflight, func(o *op) bool { return o.id <= mark && o.changes() })
 }

@@ -83,8 +83,8 @@ func (s outgoing) local() bool {
 	return is
 }
 
-// delivery is a message together with the context for its response. Deliveries are pooled, because
-// frequent garbage collection slows all requests.
+// delivery is a message to a replica, together with the state needed to handle its response.
+// delivery values are pooled, because frequent garbage collection slows all requests.
 type delivery struct {
 	m           Message
 	r           *runner

@@ -23,16 +23,17 @@ import (
 // scrubState is the state of a running scrub.
 type scrubState struct {
 	number uint64 // number is 0 if no scrub is running.
-	// view is the snapshot being compared, and after is the one compared before it. Nil means the
-	// live volume.
+	// view is the snapshot being scrubbed. The after field is the next newer snapshot, which was
+	// scrubbed just before it. In both fields, nil means the live volume.
 	view, after *argonv1.Snapshot
-	// left lists the snapshots that remain to be compared, newest first. known is false, and left
-	// is unset, while the live volume is being compared.
+	// left lists the snapshots that remain to be scrubbed, newest first. While the live volume is
+	// being scrubbed, the list has not been built yet and the known field is false.
 	left  []*argonv1.Snapshot
 	known bool
-	// todo and data are bitmaps with one bit per grain, valid up to listedTo. todo marks the grains
-	// of a snapshot that must be compared. data marks the grains in which any member has data. The
-	// other grains are holes, which can be compared without disk reads.
+	// todo and data are bitmaps with one bit per region, valid up to the offset listedTo. The todo
+	// bitmap marks the regions of a snapshot that must be compared. The data bitmap marks the
+	// regions in which any in-sync replica has data. The other regions are holes, which can be
+	// compared without disk reads.
 	todo, data []byte
 	listedTo   int64
 
@@ -47,9 +48,10 @@ type scrubState struct {
 }
 
 const (
-	// scrubBatch is the number of data regions that are compared at once, and holeBatch is the
-	// number of hole regions. holeBatch is kept moderate because a hole may have been filled since
-	// it was listed, and writes wait for the regions being compared.
+	// scrubBatch is the number of regions with data that a scrub compares at once, and holeBatch is
+	// the same for regions that are holes. holeBatch is kept moderate because writes must wait for
+	// the regions being compared, and a hole that has been filled since it was listed takes longer
+	// to compare.
 	scrubBatch, holeBatch = 4, 32
 	// scrubList is the number of regions covered by one allocation query.
 	scrubList = 1 << 12
@@ -124,7 +126,8 @@ func (c *Core) nextScrubView() bool {
 	if !s.known {
 		s.known = true
 		s.left = slices.DeleteFunc(c.readySnapshots(), func(r *argonv1.Snapshot) bool {
-			// A snapshot that is not recorded as ready may not be on every disk.
+			// A snapshot that the catalog does not record as ready might still be missing from some
+			// disks.
 			return c.snapshotRecord(r.GetId()).GetState() != argonv1.SnapshotState_SNAPSHOT_STATE_READY
 		})
 		slices.Reverse(s.left)
@@ -137,11 +140,11 @@ func (c *Core) nextScrubView() bool {
 	return true
 }
 
-// listScrub queries all members for the next part of their allocation maps. For a snapshot, it also
-// queries the regions written between that snapshot and its successor, which is the next newer
-// snapshot or the live volume. The other regions share blocks with the successor and have already
-// been compared. Every member is queried, because each has its own stamps and therefore its own
-// blocks.
+// listScrub asks all in-sync replicas for the next part of their allocation maps. For a snapshot,
+// it also asks for the regions written between that snapshot and its successor, which is the next
+// newer snapshot or the live volume. The other regions share blocks with the successor and have
+// already been compared. Every replica is asked, because the generation stamps, and therefore the
+// shared blocks, can differ between replicas.
 func (c *Core) listScrub(size int64) {
 	s := &c.scrub
 	if s.view == nil {
@@ -168,8 +171,8 @@ func (c *Core) listOp(snapshot uint32, since uint64, off, n int64, then func(*op
 	return o
 }
 
-// scrubListed continues the scrub with the lists of changed and allocated regions. If changed is
-// nil, all regions count as changed.
+// scrubListed continues a scrub once the replicas have listed their changed and allocated regions.
+// If the changed argument is nil, all regions are treated as changed.
 func (c *Core) scrubListed(changed, data *op) {
 	s := &c.scrub
 	s.busy = false

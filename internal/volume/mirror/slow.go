@@ -24,13 +24,15 @@ const (
 	maxBackoffDoublings = 6
 )
 
-// lag tracks how much a member has delayed user requests.
+// lag tracks how much an in-sync replica has delayed client requests.
 type lag struct {
-	// These fields describe the current run of late responses: its start and end, the time spent
-	// waiting for this member alone, and the number of consecutive waits.
+	// These fields describe the replica's current streak of late responses: when the streak started
+	// and ended, the time spent waiting for this replica alone, and the number of consecutive
+	// waits.
 	from, until, waited time.Duration
 	waits               int
-	// written is the number of bytes that the member has written during the run.
+	// written is the number of bytes that the replica has written during its current streak of late
+	// responses.
 	written int64
 	// strikes is how often the member has recently been dropped for being slow.
 	strikes      int
@@ -42,9 +44,9 @@ func (l *lag) reset(now time.Duration) {
 	*l = lag{from: now, until: now, strikes: l.strikes, backoffUntil: l.backoffUntil}
 }
 
-// recordLatency records that a member has completed a user's write or flush. A timely flush or FUA
-// write ends the member's run of late responses. A timely plain write does not, because it only had
-// to reach the page cache.
+// recordLatency records that an in-sync replica has completed a client's write or flush. A timely
+// flush or FUA write ends the replica's streak of late responses. A timely write without FUA does
+// not, because it only had to reach the page cache.
 func (c *Core) recordLatency(o *op, p *peer) {
 	if o.req == nil || p.role != member {
 		return

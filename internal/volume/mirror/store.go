@@ -127,9 +127,9 @@ func (s *Store) Flatten(ctx context.Context, volumeID string, replicaID uint32) 
 	return r.Flatten(ctx)
 }
 
-// rollIntervalPerServer is the time that each server in the cluster adds to the interval at which a
-// volume rolls over to a new generation. Each roll is a catalog write. With 20 active volumes per
-// server, this limits the whole cluster to 200 such writes per second.
+// rollIntervalPerServer scales the interval between a volume's generations with the cluster's size:
+// each server adds this much to the interval. Starting a generation costs one catalog write. With
+// 20 active volumes per server, this limits the whole cluster to 200 such writes per second.
 const rollIntervalPerServer = 100 * time.Millisecond
 
 // RollEvery returns how long a volume uses one generation in a cluster of the given size

@@ -25,8 +25,8 @@ func TestStore(t *testing.T) {
 	})
 }
 
-// TestRolls checks that the roll interval grows with the size of a large cluster, so that the
-// cluster-wide rate of generation rolls stays constant.
+// TestRolls checks that, in a large cluster, the interval between a volume's generations grows with
+// the number of servers, so that the cluster-wide rate of new generations stays constant.
 func TestRolls(t *testing.T) {
 	for servers, want := range map[int]time.Duration{0: 30 * time.Second, 300: 30 * time.Second, 5000: 500 * time.Second} {
 		if got := mirror.RollEvery(servers); got != want {

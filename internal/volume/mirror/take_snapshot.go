@@ -85,7 +85,8 @@ func (c *Core) setIsStable() bool {
 	return sameSet(c.desiredSet(), c.set) && !slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role == joining })
 }
 
-// takeRolled continues the snapshot after its generation has been committed.
+// takeRolled continues taking a snapshot after the catalog has committed the new generation that
+// was started for it.
 func (c *Core) takeRolled(generation uint64) {
 	t := &c.take
 	if !t.rolling {
@@ -118,7 +119,7 @@ func (c *Core) pauseWrites() {
 	c.submit(o)
 }
 
-// The barriers at which the volumes of a group wait for each other.
+// These are the names of the barriers at which the volumes of a group snapshot wait for each other.
 const (
 	barrierReady  = "ready"
 	barrierPaused = "still"

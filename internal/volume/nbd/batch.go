@@ -16,16 +16,16 @@ import (
 const (
 	// maxBatch is the maximum number of reads in a batch.
 	maxBatch = 8
-	// backlog is the number of buffered requests at which the reader always counts as behind, even
-	// if each request is fast.
+	// backlog is the number of buffered requests at which the reader goroutine is considered to
+	// have fallen behind the client, even if each request is fast.
 	backlog = 4 * maxBatch
 	// maxHelpers is the maximum number of helpers per connection.
 	maxHelpers = 8
 )
 
-// worker is the connection's reader or one of its helpers. The device may do I/O inline on the
-// goroutine that owns the worker. If a disk blocks that goroutine, a new goroutine becomes the
-// owner.
+// worker is the state of a goroutine that executes requests: the connection's reader or one of its
+// helpers. The device may do I/O directly on that goroutine, which is said to own the worker. If a
+// disk blocks the goroutine, a new goroutine takes over the worker.
 type worker struct {
 	conn    *conn
 	owner   *readowner.Watchdog
@@ -98,10 +98,10 @@ func (c *conn) serveBatch(first proto.Request) (kept bool) {
 	return c.reader.finish()
 }
 
-// behind reports whether the reader has fallen behind, and should hand a batch with the given
-// number of reads to a helper. The threshold is lower while earlier reads are still in flight. That
-// indicates that reads are going to the disk, and starting a disk read takes several times as long
-// as copying cached data.
+// behind reports whether the reader goroutine has fallen behind, and should pass a batch with the
+// given number of reads to a helper goroutine. The threshold is lower while earlier reads are still
+// in flight, because reads are then evidently going to the disk. Starting a disk read takes several
+// times as long as copying cached data.
 func (c *conn) behind(reads int) bool {
 	waiting := c.r.Buffered() / proto.RequestSize
 	c.mu.Lock()

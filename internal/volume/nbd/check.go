@@ -73,8 +73,8 @@ func (s session) check(h proto.Request, size int64) proto.Errno {
 	return proto.EINVAL
 }
 
-// checkRange validates a request's range and alignment. beyond is the error for a range that
-// extends past the end of the device.
+// checkRange validates a request's range and alignment. If the range extends past the end of the
+// device, it returns the error code passed as the last argument.
 func checkRange(h proto.Request, size int64, beyond proto.Errno) proto.Errno {
 	if h.Off > uint64(size) || uint64(h.Len) > uint64(size)-h.Off {
 		return beyond

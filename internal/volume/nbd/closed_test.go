@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// With HangUp, a closed device drops the connection, so the client retries instead of passing an
-// error to the guest.
+// With the HangUp option, the server closes the connection when the device has been closed, so the
+// client retries instead of passing an error to the guest.
 func TestHangUp(t *testing.T) {
 	d := memDevice(t)
 	path, _ := serveWith(t, nbd.Options{Device: d, HangUp: true})

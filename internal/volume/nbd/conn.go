@@ -60,7 +60,8 @@ type conn struct {
 	gathering  bool       // a worker will send the ready replies
 }
 
-// request is a client's request from when it is read until its reply is written.
+// request holds the state of a client's request, from the time that the server reads it until the
+// reply is written.
 type request struct {
 	dev    volume.Request
 	conn   *conn
@@ -279,8 +280,8 @@ func (c *conn) payload(r *request, h proto.Request) error {
 	return nil
 }
 
-// take waits for capacity and returns a request with a buffer of size bytes, or without a buffer if
-// size is 0.
+// take waits until the connection's in-flight limits allow another request. It returns a request
+// with a buffer of the given size in bytes, or without a buffer if size is 0.
 func (c *conn) take(size int) *request {
 	var bytes int64
 	if size > 0 {
@@ -310,7 +311,8 @@ func (c *conn) take(size int) *request {
 	return r
 }
 
-// release recycles requests whose replies have been written or can no longer be.
+// release recycles requests whose replies have been written, or whose replies can no longer be
+// sent.
 func (c *conn) release(rs ...*request) {
 	var bytes int64
 	for _, r := range rs {

@@ -26,7 +26,8 @@ const (
 	allocationID uint32 = 1
 	// maxExtents is the maximum number of extents in one reply.
 	maxExtents = 500
-	// maxExtentLen keeps a length within 32 bits and aligned.
+	// maxExtentLen is the maximum length of an extent in bytes. It fits in 32 bits and is a
+	// multiple of 4096.
 	maxExtentLen = 1<<32 - 4096
 )
 

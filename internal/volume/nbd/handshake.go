@@ -36,7 +36,7 @@ type negotiator struct {
 
 	noZeroes bool
 	session  session
-	// contextsOf is the export name under which metadata contexts were selected.
+	// contextsOf is the export name that the client gave when it selected NBD metadata contexts.
 	contextsOf string
 	reply      []byte
 }
@@ -155,8 +155,8 @@ func (h *negotiator) fail(opt proto.Option, typ proto.OptionReply, why string) {
 
 func (h *negotiator) serves(export string) bool { return export == "" || export == h.export }
 
-// choose selects the export for the transmission phase. It discards contexts that were selected
-// under another name of the export.
+// choose selects the export for the transmission phase. If the client gave a different export name
+// when it selected metadata contexts, that selection is discarded.
 func (h *negotiator) choose(export string) {
 	h.session.allocation = h.session.allocation && h.contextsOf == export
 }
@@ -272,8 +272,9 @@ func (h *negotiator) setContexts(opt proto.Option, data []byte) {
 	h.add(opt, proto.RepAck, nil)
 }
 
-// contextsFor replies with the only supported context if the queries match it. It returns false if
-// it replied with an error.
+// contextsFor handles an option that lists or selects NBD metadata contexts. If the client's
+// queries match base:allocation, the only supported context, it replies with that context. It
+// returns false if it replied with an error.
 func (h *negotiator) contextsFor(opt proto.Option, data []byte, match func(contextQuery) bool, id uint32) bool {
 	q, ok := parseContextQuery(data)
 	switch {

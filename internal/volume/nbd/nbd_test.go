@@ -399,9 +399,9 @@ func TestSlowClient(t *testing.T) {
 	if _, err := c.WriteAt(want, 0); err != nil {
 		t.Fatal(err)
 	}
-	// Nothing receives from done yet, so the client blocks on the first completed call and stops
-	// reading replies. Space out the first requests so that the server handles them one at a time,
-	// and send the rest in a burst.
+	// Nothing receives from the done channel yet, so the client blocks on the first completed call
+	// and stops reading replies. Space out the first requests so that the server handles them one
+	// at a time, and send the rest in a burst.
 	done := make(chan *nbdclient.Call)
 	for i := range reads {
 		c.Go(&nbdclient.Call{Command: proto.CmdRead, Data: make([]byte, size), Done: done})

@@ -66,7 +66,8 @@ func (nullDevice) Extents(_, length int64, found func(int64, bool, bool) bool) e
 	return nil
 }
 
-// negotiate sends the client's side of a handshake and returns the server's.
+// negotiate runs a handshake with the given bytes as the client's messages, and returns the bytes
+// that the server sent.
 func negotiate(client []byte) ([]byte, session, error) {
 	var out bytes.Buffer
 	h := negotiator{r: bufio.NewReader(bytes.NewReader(client)), w: &out, export: "disk", device: nullDevice{}, stopping: func() bool { return false }}
@@ -387,7 +388,7 @@ func checkReplies(t *testing.T, b []byte, requests []proto.Request, structured b
 }
 
 // TestPartialReplyIsFinishedFirst checks that the remainder of a partially written reply is sent
-// before the next reply, even if the writer had already dequeued that one.
+// before the next reply, even if the writer goroutine had already dequeued the next reply.
 func TestPartialReplyIsFinishedFirst(t *testing.T) {
 	s := &Server{opts: Options{Device: nullDevice{}}, log: slog.New(slog.DiscardHandler), stopping: make(chan struct{})}
 	ours, theirs := socketPair(t)

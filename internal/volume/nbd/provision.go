@@ -6,8 +6,8 @@ import "github.com/argon-cluster/argon/internal/volume"
 const provisionChunkSize = 1 << 20
 
 // provision zeroes the request's range and keeps it allocated, for a write-zeroes request with
-// NBD_CMD_FLAG_NO_HOLE. It writes actual zeros, because the store would punch a hole for a zero
-// request. If the server stops, the operation is left incomplete.
+// NBD_CMD_FLAG_NO_HOLE. It writes buffers of zeros instead of submitting volume.OpZero, for which
+// the store would punch a hole. If the server stops, the operation is left incomplete.
 func (c *conn) provision(r *request) error {
 	zeros := *r.buf
 	clear(zeros)

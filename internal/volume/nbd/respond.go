@@ -31,8 +31,9 @@ func (r *request) complete(err error) {
 	}
 }
 
-// gather holds replies back until deliver is called. Most reads are served from memory, so their
-// replies can then be sent together without waking the writer.
+// gather makes the connection buffer its replies until conn.deliver is called. Most reads are
+// served from memory, so their replies can then be sent together without waking the writer
+// goroutine.
 func (c *conn) gather() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -56,8 +57,8 @@ func (c *conn) finish() {
 	c.work.Signal()
 }
 
-// await blocks until there is something to write and returns the completed requests. over is true
-// once the connection has finished.
+// await blocks until there is something to write, and returns the completed requests. The second
+// result is true once the connection has finished.
 func (c *conn) await(into []*request) (ready []*request, over bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -133,12 +134,13 @@ func (r *request) suppressReply() bool {
 // cheaper to let the writer batch the replies.
 const directReplyLimit = 3
 
-// maxDirectBytes is the maximum payload of a direct write.
+// maxDirectBytes is the largest payload that the goroutine that completes a request writes to the
+// socket itself, bypassing the writer goroutine.
 const maxDirectBytes = 64 << 10
 
-// takeSmall dequeues the ready replies for a direct write. ok is false if the writer must send them
-// instead: they exceed maxDirectBytes, an earlier reply is partly written, or a reply must be
-// suppressed.
+// takeSmall dequeues the ready replies so that the caller can write them to the socket itself. ok
+// is false if the writer goroutine must send them instead, because they exceed maxDirectBytes, an
+// earlier reply is partly written, or a reply must be suppressed.
 func (c *conn) takeSmall(into []*request) (ready []*request, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -194,10 +194,10 @@ func (s *Server) remove(c *conn) {
 	delete(s.conns, c.id)
 }
 
-// awaitStaleConns waits until every earlier connection whose client has disconnected has completed
-// all of its requests. The new client may replace a killed client or be the same client
-// reconnecting, and writes left on the old connection must not overwrite its newer writes.
-// awaitStaleConns reports whether the server is still running.
+// awaitStaleConns waits until all requests have completed on the connections that are older than c
+// and whose clients have disconnected. The client of c may be the replacement of a killed client,
+// or the same client reconnecting. In both cases, writes left on an old connection must not
+// overwrite the writes made through c. awaitStaleConns reports whether the server is still running.
 func (s *Server) awaitStaleConns(c *conn) bool {
 	for _, gone := range s.disconnectedBefore(c.id) {
 		select {
@@ -209,8 +209,9 @@ func (s *Server) awaitStaleConns(c *conn) bool {
 	return true
 }
 
-// disconnectedBefore returns the disconnected connections that were accepted before id. It excludes
-// later ones, so that no two connections wait for each other.
+// disconnectedBefore returns the connections that were accepted before the one with the given ID
+// and whose clients have disconnected. It excludes later connections, so that no two connections
+// wait for each other in awaitStaleConns.
 func (s *Server) disconnectedBefore(id uint64) []*conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -14,9 +14,10 @@ import (
 // worker becomes the reader. The handover happens within twice this time.
 const stuckAfter = 100 * time.Millisecond
 
-// Watchdog monitors the worker that reads requests from a connection (the owner) while that worker
-// runs an operation that is not expected to block on the disk. If the operation does block, another
-// worker must become the owner. Only the current owner may call Begin.
+// Watchdog detects when a disk blocks the goroutine that reads requests from a connection, called
+// the owner. It monitors the owner during operations that are not expected to block. If such an
+// operation does block, another goroutine must become the owner. Only the current owner may call
+// Begin.
 type Watchdog struct {
 	lost  func() // makes another worker the connection's reader
 	timer *time.Timer
@@ -27,8 +28,8 @@ type Watchdog struct {
 	seen     uint64 // value of step at the last check
 }
 
-// New returns a Watchdog. lost is called from another goroutine when the owner has blocked for too
-// long and must be replaced.
+// New returns a Watchdog. The Watchdog calls the lost callback, from another goroutine, when the
+// goroutine that reads the connection has blocked for too long and must be replaced.
 func New(lost func()) *Watchdog {
 	t := &Watchdog{lost: lost}
 	// The callback uses t.timer, so it must not fire before the assignment.
@@ -52,8 +53,9 @@ func (t *Watchdog) End(mark uint64) (kept bool) {
 	return kept
 }
 
-// Stuck reports whether a worker that lost ownership is still blocked. The next operation would
-// probably block too, so the current owner should leave disk I/O to other workers.
+// Stuck reports whether a goroutine that was replaced as the connection's reader is still blocked
+// on the disk. The next operation would probably block too, so the current reader should leave disk
+// I/O to other goroutines.
 func (t *Watchdog) Stuck() bool { return t.stuck.Load() > 0 }
 
 // watch starts the timer unless it is running. The timer does not run while the connection is idle.

@@ -18,11 +18,12 @@ type Access struct {
 	Epoch uint64
 	// ReadWrite allows all requests. Without it, the connection ends after the reply to Hello.
 	ReadWrite bool
-	// CheckSize returns an error if the peer may not grow the replica to a size in bytes. It may
-	// block. Nil allows every size.
+	// CheckSize returns an error unless the peer is allowed to grow the replica to the given size
+	// in bytes. It may block. If CheckSize is nil, every size is allowed.
 	CheckSize func(size int64) error
-	// Memory bounds the buffers of the peer's unanswered requests, in bytes. All connections of a
-	// peer share it, and it is at least volume.MaxRequest. Nil means no limit.
+	// Memory limits the total size in bytes of the buffers for the peer's unanswered requests. All
+	// connections of a peer share this semaphore, whose capacity is at least volume.MaxRequest. Nil
+	// means no limit.
 	Memory *semaphore.Weighted
 }
 

@@ -18,9 +18,9 @@ type Manager interface {
 	Remove(volumeID string, replicaID uint32) error
 }
 
-// Disks combines a server's stores, one per disk, into one Manager. The stores share no lock and a
-// clone reads only from its own store, so a disk that hangs or fails does not affect the others.
-// The zero value is empty and ready to use. Disks is safe for concurrent use.
+// Disks combines a server's stores, one per disk, into one Manager. A disk that hangs or fails does
+// not affect the others, because the stores share no lock and a clone reads its base only from its
+// own store. The zero value is empty and ready to use. Disks is safe for concurrent use.
 type Disks struct {
 	mu     sync.Mutex
 	stores map[string]*Store
@@ -103,8 +103,8 @@ func (d *Disks) Create(spec CreateSpec) (Info, error) {
 	return s.Create(spec)
 }
 
-// Remove implements Manager. A replica that could not be opened is searched for on every disk that
-// is not suspended.
+// Remove implements Manager. If the replica could not be opened, Remove looks for its files on
+// every disk, except those that are suspended as unresponsive.
 func (d *Disks) Remove(volumeID string, replicaID uint32) error {
 	if r, err := d.Get(volumeID, replicaID); err == nil {
 		return r.store.Remove(volumeID, replicaID)
@@ -120,7 +120,8 @@ func (d *Disks) Remove(volumeID string, replicaID uint32) error {
 	return nil
 }
 
-// RemoveImage is like Store.RemoveImage, but checks all stores.
+// RemoveImage is like Store.RemoveImage, but calls the remove callback only if no replica on any
+// disk reads from the image.
 func (d *Disks) RemoveImage(id string, remove func() error) error {
 	for _, s := range d.all() {
 		within := remove

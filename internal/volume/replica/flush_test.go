@@ -14,8 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// gatedFS counts data file syncs. After hold is set, the next sync sends nil on gate, then waits to
-// receive an error from gate and returns that error.
+// gatedFS is a file system that counts the syncs of data files and can block one. After the hold
+// field is set, the next sync sends nil on the gate channel, waits to receive an error from that
+// channel, and returns the error.
 type gatedFS struct {
 	layer.FS
 	syncs atomic.Int32

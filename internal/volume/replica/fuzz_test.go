@@ -134,8 +134,9 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// runSession sends a session's frames, checks that the replies are well formed, and returns how
-// many arrived before the server closed the connection, up to requests.
+// runSession sends a session's frames and checks that the replies are well formed. It returns the
+// number of replies that arrived before the server closed the connection, which is at most the
+// requests argument.
 func runSession(t *testing.T, store *replica.Store, session []byte, requests int) (answers int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

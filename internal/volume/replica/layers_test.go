@@ -89,7 +89,8 @@ func TestSnapshots(t *testing.T) {
 		t.Error("write before the snapshot is not reported as a change")
 	}
 
-	// A resync retakes the oldest snapshot, which then has the volume's current content.
+	// A resync takes the oldest snapshot again under the same ID. That snapshot then has the
+	// volume's current content.
 	d.must(s.Snapshot(1, 4))
 	d.must(s.ReadSnapshot(1, p, 0))
 	if p[0] != 'b' || p[512] != 'c' {
@@ -112,7 +113,8 @@ func TestSnapshots(t *testing.T) {
 	}
 }
 
-// Retaking a snapshot leaves an unused layer behind.
+// Taking a snapshot again under the same ID leaves an unused layer behind, which compaction must
+// remove.
 func TestRetakenSnapshotIsCompacted(t *testing.T) {
 	d := newDisk(t)
 	s, _ := d.seal(1)
@@ -188,8 +190,8 @@ func TestSpaceIsReclaimed(t *testing.T) {
 	}
 }
 
-// clone creates volume w from snapshot 1 of volume v, which starts with 'a'. v is overwritten after
-// the snapshot.
+// clone creates volume "w" from snapshot 1 of volume "v". The snapshot's data starts with the byte
+// 'a', and "v" is overwritten after the snapshot is taken.
 func clone(t *testing.T) *disk {
 	d := newDisk(t)
 	s := d.openSession("v", 1)
@@ -391,8 +393,9 @@ func TestSums(t *testing.T) {
 	}
 }
 
-// If a replica was emptied but the catalog never recorded that, the next primary sends the old
-// resync base generation. The replica must report again that it was emptied.
+// If a resync erased a replica but the catalog never recorded that, the next primary asks for an
+// incremental resync from the old base generation. The replica must then report again that it was
+// erased, so that all data is copied.
 func TestEmptiedReplicaRejectsOldResyncBase(t *testing.T) {
 	d := newDisk(t)
 	s := d.openSession("v", 1)

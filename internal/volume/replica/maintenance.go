@@ -56,7 +56,8 @@ func (r *Replica) Forget(id uint32) error {
 	})
 }
 
-// maintain runs a change to the layers, unless the replica is closed or its disk has failed.
+// maintain calls the given function, which modifies the replica's layers, unless the replica is
+// closed or its disk has failed.
 func (r *Replica) maintain(do func() error) error {
 	r.maintenance.Lock()
 	defer r.maintenance.Unlock()
@@ -70,7 +71,7 @@ func (r *Replica) maintain(do func() error) error {
 }
 
 // Compactable reports whether Compact has work to do. A replica whose disk failed is not compacted,
-// because it will be emptied.
+// because its data will be discarded anyway.
 func (r *Replica) Compactable() bool {
 	return r.health(wire.Good) != wire.Failed && r.files.Compactable()
 }
@@ -160,8 +161,8 @@ func (s *Store) usedAsBase(volumeID string, id uint32) bool {
 	return s.anyBase(func(b layer.BaseRef) bool { return b.Volume == volumeID && (id == 0 || b.Snapshot == id) })
 }
 
-// RemoveImage calls remove, or returns ErrInUse if a local replica reads from the image. No replica
-// can be created from the image during the call.
+// RemoveImage calls the remove callback to delete an image, or returns ErrInUse if a local replica
+// reads from the image. No replica can be created from the image during the call.
 func (s *Store) RemoveImage(id string, remove func() error) error {
 	// Do not wait for the lock: its holder may be blocked on a hung disk, and the caller holds the
 	// locks of other disks.

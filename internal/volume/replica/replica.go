@@ -20,24 +20,24 @@ type Replica struct {
 	store *Store
 	files *layer.Files
 
-	// maintenance serializes multi-step changes to the layers, other than taking a snapshot. It is
-	// acquired before ops.
+	// maintenance is a lock that serializes multi-step changes to the layers, except for taking a
+	// snapshot. It must be acquired before the ops lock.
 	maintenance sync.Mutex
 	closed      bool // guarded by maintenance
-	// ops is held shared by operations and exclusively by Seal, so that a new session never
-	// overlaps an operation of an older one.
+	// ops is read-locked by each operation and write-locked by Seal, so that a new session never
+	// overlaps an operation of an older session.
 	ops     sync.RWMutex
 	current *Session
 	sealed  uint64
 
-	// syncing serializes syncs. It is held from the check of the failed flag until the result of
-	// the sync has been stored in that flag. syncs counts the syncs that have started.
+	// syncing serializes syncs. A goroutine locks it before checking r.failed, and unlocks it only
+	// after storing the result of its sync in r.failed. syncs counts the syncs that have started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 	failure sync.Mutex // held until a failure is persisted
 	failed  atomic.Bool
-	// unreadable is set after a read error. The rest of the data is unaffected, but an incremental
-	// resync would leave the bad sectors in place.
+	// unreadable is set after a read error. The rest of the data is unaffected, but the replica
+	// needs a full resync, because an incremental one would leave the bad sectors in place.
 	unreadable atomic.Bool
 	// spaceBudget is the number of bytes that may be written before free space is checked again.
 	spaceBudget atomic.Int64
@@ -63,8 +63,9 @@ func (r *Replica) health(onDisk wire.Health) wire.Health {
 	return onDisk
 }
 
-// awaitFailure reports whether the disk has failed. It waits for the attempt to persist the
-// failure, because any failure that one primary sees must also be seen by the next (I8).
+// awaitFailure reports whether the disk has failed. If so, it first waits until the replica has
+// tried to record the failure on disk, because any failure that one primary sees must also be seen
+// by the next (rule I8).
 func (r *Replica) awaitFailure() (failed bool) {
 	if !r.failed.Load() {
 		return false
@@ -145,7 +146,7 @@ func (r *Replica) reportDiskError(err error) {
 type Session struct {
 	r *Replica
 	// number identifies the session so that more connections can join it. It is random and nonzero,
-	// so that it does not match a session of another process (I7).
+	// so that it cannot be mistaken for the number of a session in another process (rule I7).
 	number uint64
 }
 
@@ -167,7 +168,8 @@ func (s *Session) do(op func(*Replica) error) error {
 	return s.run(op)
 }
 
-// tryDo is like do, but does nothing if do would block or fail.
+// tryDo is like Session.do, but skips the operation in the cases where Session.do would block or
+// fail.
 func (s *Session) tryDo(op func(*Replica) error) error {
 	if !s.r.ops.TryRLock() {
 		return nil
@@ -189,7 +191,7 @@ func (s *Session) run(op func(*Replica) error) error {
 	return op(s.r)
 }
 
-// doExclusive is like do, but excludes all other operations.
+// doExclusive is like Session.do, but no other operation runs at the same time.
 func (s *Session) doExclusive(op func(*Replica) error) error {
 	defer s.r.store.stalls.end(s.r.store.stalls.begin())
 	s.r.ops.Lock()
@@ -325,8 +327,8 @@ func (r *Replica) writeThin(p []byte, off int64, generation uint64, fua bool) er
 }
 
 // change validates a range and calls op to modify it. op must stamp the range with the generation
-// before it writes the data. After a power loss, an unchanged region may therefore count as
-// changed, but a changed region never counts as unchanged.
+// before it writes the data. With that order, a power loss can leave an unmodified region marked as
+// modified, but never a modified region marked as unmodified.
 func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(generation uint64) error) error {
 	if err := r.check(off, n); err != nil {
 		return err
@@ -347,9 +349,10 @@ func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(gene
 	return nil
 }
 
-// classifyError decides whether an error from a modification fails the replica. A full disk, an
-// unreadable base, and corruption that was detected in time leave the replica's data intact, so
-// those errors are only returned. Any other error marks the replica as failed.
+// classifyError decides whether an error from a modifying operation marks the replica as failed.
+// Three errors leave the replica's data intact and are only returned: a full disk, an unreadable
+// base, and corruption that was detected before it could spread. Any other error marks the replica
+// as failed.
 func (r *Replica) classifyError(what string, err error) error {
 	switch {
 	case err == nil:
@@ -363,9 +366,10 @@ func (r *Replica) classifyError(what string, err error) error {
 	return r.failOn(err)
 }
 
-// Changed divides the range into chunks of grain bytes, and sets the bit in bits of each chunk that
-// may have been written in generation since or later. If since is 0, it sets the bit of each chunk
-// that may hold nonzero data. off and n are in bytes.
+// Changed fills the bitmap bits with one bit for each chunk of the range, where grain is the chunk
+// size. A bit is set if its chunk may have been written in the given generation (since) or a later
+// one. If that generation is 0, a bit is set if its chunk may hold nonzero data. off, n and grain
+// are in bytes.
 func (s *Session) Changed(since uint64, off, n, grain int64, bits []byte) error {
 	return s.do(func(r *Replica) error {
 		if err := r.checkBits(off, n, grain, bits); err != nil {
@@ -459,9 +463,9 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 		}
 		err = r.files.Reset(func(sb *layer.Superblock) {
 			begin(sb)
-			// The generation must be later than base. If this primary fails before it records that
-			// the replica was emptied, the next primary resyncs from the same base and must still
-			// see every region as changed.
+			// Stamp the erased replica with a generation later than the resync's base generation.
+			// If this primary fails before it records that the replica was erased, the next primary
+			// resyncs from the same base generation, and must still see every region as changed.
 			sb.Generation = max(generation, base+1)
 			sb.Size = max(sb.Size, uint64(size))
 		})
@@ -488,8 +492,9 @@ func (s *Session) EndSync() error {
 	})
 }
 
-// Close ends the session. clean means that the primary has flushed and written nothing since. The
-// replica then syncs and records a clean shutdown, so that a reboot needs no resync.
+// Close ends the session. If clean is true, the primary has flushed the replica and has written
+// nothing since. The replica then syncs and records a clean shutdown, so that it needs no resync
+// after a reboot.
 func (s *Session) Close(clean bool) error {
 	r := s.r
 	defer r.store.stalls.end(r.store.stalls.begin())
@@ -532,9 +537,10 @@ func (r *Replica) checkBits(off, n, grain int64, bits []byte) error {
 	return r.check(off, n)
 }
 
-// checkSpace returns volume.ErrNoSpace if writing n bytes would use the reserved space. A
-// completely full file system makes fsync fail, which fails the replica. An operation that
-// allocates nothing, and may free space, is always allowed.
+// checkSpace returns volume.ErrNoSpace if writing n bytes would use the disk space that is reserved
+// to stay free. The reserve exists because fsync fails on a completely full file system, and that
+// would mark the replica as failed. An operation that allocates nothing is always allowed, because
+// it might free space.
 func (r *Replica) checkSpace(n int64) error {
 	if n == 0 || r.spaceBudget.Add(-n) > 0 {
 		return nil

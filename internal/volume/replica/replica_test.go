@@ -123,7 +123,8 @@ func TestIncarnation(t *testing.T) {
 		{"process restart", func(d *disk, _ *replica.Session) { d.restart() }, true},
 		{"power loss", func(d *disk, _ *replica.Session) { d.powerCut() }, false},
 		{"power loss after flush", func(d *disk, s *replica.Session) {
-			// Writes after the flush could still have been lost.
+			// The incarnation must change despite the flush, because the replica cannot rule out
+			// that later writes were lost.
 			d.must(s.Flush())
 			d.powerCut()
 		}, false},

@@ -21,14 +21,14 @@ import (
 )
 
 const (
-	// window is the number of unanswered requests at which a connection stops reading. It is larger
-	// than the number that a primary ever has in flight, so that the primary's pings are still read
-	// when the disk is slow.
+	// window is the number of unanswered requests at which the replica stops reading from a
+	// connection. A primary never has this many in flight, so its pings are still read when the
+	// disk is slow.
 	window = 1024
 	// helloTimeout bounds the time that a new connection has to send its greeting.
 	helloTimeout = 10 * time.Second
-	// writeTimeout limits how long a primary may leave responses unread. Its connection is closed
-	// after between one and two times this duration. An idle connection never times out; TCP
+	// writeTimeout limits how long a primary may leave responses unread. The connection is closed
+	// after at least writeTimeout and at most twice that. An idle connection never times out; TCP
 	// keepalive detects a dead peer.
 	writeTimeout = 15 * time.Second
 )
@@ -92,9 +92,9 @@ type serverConn struct {
 	err     error // error that stopped reading
 	head    [wire.HeaderSize]byte
 
-	// depth is the maximum number of busy workers. Concurrency lets requests share a wait for the
-	// disk: they are in the disk's queue together, or a single sync persists the metadata for all
-	// of their writes.
+	// depth is the maximum number of workers that execute requests at the same time. Concurrent
+	// requests spend less total time waiting for the disk, because they are in the disk's queue
+	// together, or because a single sync persists the metadata for all of their writes.
 	depth   int
 	workers sync.WaitGroup
 
@@ -120,7 +120,7 @@ type job struct {
 	pool *sync.Pool
 	buf  *[]byte // pooled buffer that backs data
 	done bool
-	// reserved is the number of bytes that the job holds of the peer's memory budget.
+	// reserved is the number of bytes that this request has reserved from the peer's memory budget.
 	reserved int64
 }
 
@@ -201,8 +201,8 @@ func (c *serverConn) seal(store Manager, g wire.Greeting, join uint64, access Ac
 	if g.ClusterID != r.opts.ClusterID {
 		return info, fmt.Errorf("reject connection from a primary in cluster %s: %w", g.ClusterID, ErrForeign)
 	}
-	// Also allow the replica's sealed epoch, which is higher than the catalog's epoch after the
-	// catalog has been restored from a backup.
+	// Also accept epochs up to the one in which the replica was last sealed. That epoch can be
+	// higher than the catalog's if the catalog was restored from a backup.
 	if limit := max(access.Epoch, r.Info().SealedEpoch); g.Epoch > limit {
 		return info, fmt.Errorf("epoch %d is above the volume's epoch %d: %w", g.Epoch, limit, ErrDenied)
 	}
@@ -291,9 +291,9 @@ func (c *serverConn) finish() (*job, bool) {
 	return j, true
 }
 
-// read acquires read ownership and serves requests until it reads one that may wait for the disk,
-// which it returns. mine reports whether this worker should execute it. read returns nil when the
-// connection has ended.
+// read makes this worker the connection's only reader, and serves requests until it reads one that
+// may have to wait for the disk. It returns that request, and the second result reports whether
+// this worker should execute it. read returns nil when the connection has ended.
 func (c *serverConn) read() (j *job, mine bool) {
 	c.reading.Lock()
 	j = &job{}
@@ -323,9 +323,10 @@ func (c *serverConn) read() (j *job, mine bool) {
 	return nil, false
 }
 
-// tryInline executes a request on the reading worker if it is unlikely to wait for the disk. kept
-// reports whether the worker still has read ownership, which it can lose if the request does block.
-// A worker that has lost it counts as busy.
+// tryInline executes a request on the worker that reads the connection, if the request is unlikely
+// to wait for the disk. The result reports whether the worker is still the connection's reader. If
+// the request does block, another worker can take over reading, and the blocked worker then counts
+// as busy.
 func (c *serverConn) tryInline(j *job) (kept bool) {
 	h := j.head
 	if h.Verb == wire.Ping {
@@ -370,8 +371,8 @@ func (c *serverConn) revokeReadOwnership() {
 	c.flush()
 }
 
-// deadline returns a new write deadline and reports whether the old one is due for renewal. Setting
-// a deadline costs more than reading the clock.
+// deadline returns a new write deadline and reports whether the old one is due for renewal. Callers
+// renew it only then, because setting a deadline costs more than reading the clock.
 func deadline(old time.Time) (by time.Time, due bool) {
 	now := time.Now()
 	return now.Add(2 * writeTimeout), old.Sub(now) < writeTimeout
@@ -439,8 +440,8 @@ func (c *serverConn) execute(j *job) {
 }
 
 // respond writes a response. When several workers are waiting to respond, the last one sends all
-// their responses with one system call. If more is true, the response stays buffered because
-// another follows immediately.
+// their responses with one system call. If the "more" argument is true, the response stays buffered
+// because another follows immediately.
 func (c *serverConn) respond(j *job, more bool) {
 	c.queued.Add(1)
 	c.writing.Lock()

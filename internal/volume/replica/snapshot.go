@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// PrepareSnapshot durably creates the files that the next Snapshot needs, so that Snapshot takes no
-// longer than one small write. It returns volume.ErrNoSpace if the replica has the maximum number
-// of layers, so the caller learns of that before it pauses any I/O.
+// PrepareSnapshot durably creates the files that the next call to Snapshot needs, so that Snapshot
+// takes no longer than one small write. It returns volume.ErrNoSpace if the replica already has the
+// maximum number of layers. This lets the caller detect the limit before it pauses any I/O.
 func (s *Session) PrepareSnapshot() error {
 	return s.do(func(r *Replica) error {
 		err := r.files.Prepare()
@@ -22,10 +22,11 @@ func (s *Session) PrepareSnapshot() error {
 	})
 }
 
-// Snapshot saves the current content under the given ID, in the given generation. It does nothing
-// if that snapshot was already taken and nothing was written since. Otherwise the ID is reassigned
-// from any older snapshot to the new one. Unflushed writes are not durable in the snapshot until
-// the next Flush. Snapshot returns ErrInUse instead of replacing the base of a clone.
+// Snapshot saves the current content as a snapshot with the given ID and generation. If a snapshot
+// with that ID exists and nothing was written since, Snapshot does nothing. If data was written
+// since, the new snapshot replaces the old one, unless the old one is the base of a clone, in which
+// case Snapshot returns ErrInUse. Unflushed writes are not durable in the snapshot until the next
+// Flush.
 func (s *Session) Snapshot(id uint32, generation uint64) error {
 	return s.doExclusive(func(r *Replica) error {
 		exists := slices.ContainsFunc(r.Snapshots(), func(s SnapshotInfo) bool { return s.ID == id })

@@ -114,8 +114,8 @@ func TestRetakenSnapshotSums(t *testing.T) {
 	}
 }
 
-// Damage in data that a clone's snapshot reads from its base is repaired in the base, not through
-// the clone.
+// If a clone's snapshot reads damaged data from the clone's base, the repair must be made on the
+// base's own volume. Repairing the clone must not modify the base.
 func TestRepairLeavesTheBaseAlone(t *testing.T) {
 	d := newDisk(t)
 	parent := d.openSession("v", 1)

@@ -19,8 +19,9 @@ func (o *stallTracker) begin() (bucket uint32) {
 
 func (o *stallTracker) end(bucket uint32) { o.buckets[bucket].Add(-1) }
 
-// stalled reports whether a request that started before the previous call is still unanswered. Once
-// all such requests are answered, it switches to tracking the newer ones.
+// stalled reports whether any request that started before the previous call to stalled is still
+// unanswered. Once all such requests are answered, it starts tracking the requests that have
+// started since.
 func (o *stallTracker) stalled() bool {
 	now := o.current.Load()
 	if o.buckets[1-now].Load() > 0 {
@@ -30,6 +31,6 @@ func (o *stallTracker) stalled() bool {
 	return false
 }
 
-// Stalled reports whether a request that was unanswered at the previous call is still unanswered.
-// It supports only one caller.
+// Stalled reports whether any request has remained unanswered since the previous call to Stalled.
+// Each call updates the tracking state, so there must be only one caller.
 func (s *Store) Stalled() bool { return s.stalls.stalled() }

@@ -34,8 +34,8 @@ var (
 // Options configures a Store.
 type Options struct {
 	FS layer.FS
-	// Dir holds the replicas as DIR/<volume id>/<replica id>. Other, if not empty, names a
-	// subdirectory of Dir that the store does not own.
+	// Dir is the directory that holds the replicas, as DIR/<volume id>/<replica id>. The Other
+	// field, if not empty, names a subdirectory of Dir that does not belong to the store.
 	Dir, Other string
 	ClusterID  string
 	// BootID identifies the kernel's boot. While it is unchanged, no write that was handed to the
@@ -208,8 +208,8 @@ type CreateSpec struct {
 	Disk string
 	// Base is the replica's initial content. The zero value means all zeros.
 	Base layer.BaseRef
-	// Behind means that the volume has been attached before, so this replica shares no data with
-	// the others and needs a full resync.
+	// Behind means that the new replica shares no data with the existing ones and needs a full
+	// resync. That is the case if the volume has been attached before.
 	Behind bool
 }
 
@@ -248,8 +248,9 @@ func (s *Store) create(spec CreateSpec) (*Replica, error) {
 		sb.Generation = layer.Unknown
 	case spec.Base != layer.BaseRef{}:
 		sb.Base, sb.BaseSize = spec.Base, uint64(spec.Size)
-		// Generation 0 precedes all writes, so regions that are never written count as older than
-		// every change and need not be copied to a replica that is created later.
+		// Start at generation 0, which precedes all writes. Regions that are never written then
+		// count as older than every change, so a resync need not copy them to a replica that is
+		// created later.
 		sb.Generation = 0
 		base, err := s.base(spec.Base)
 		if err = errors.Join(err, closeBase(base)); err != nil {
@@ -273,9 +274,9 @@ func (s *Store) initialIncarnation() uint64 {
 	return s.opts.InitialIncarnation()
 }
 
-// Suspend ends the sessions of remote primaries and rejects new sessions, so that primaries
-// continue without a hung disk instead of waiting for it. Running operations finish when the disk
-// recovers.
+// Suspend is called when the disk hangs. It ends the sessions of remote primaries and rejects new
+// sessions, so that primaries stop waiting for this disk and continue with their other replicas.
+// Running operations finish when the disk recovers.
 func (s *Store) Suspend() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

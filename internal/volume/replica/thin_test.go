@@ -62,7 +62,7 @@ func TestResyncStaysThin(t *testing.T) {
 	if now, _, err := target.Usage(); err != nil || now < got+region/2 {
 		t.Errorf("usage after writing zeros is %d bytes, was %d; error: %v", now, got, err)
 	}
-	// A repair does not allocate zeros, because the lost data had holes there.
+	// A repair must store zero pages as holes, because the original data had holes there.
 	thin := bytes.Clone(p[:8192])
 	clear(thin[4096:])
 	thin = append(thin, make([]byte, region-len(thin))...)

@@ -8,10 +8,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Sums fills out with the checksums of the regions in a range. The range must consist of whole
-// regions, except that the volume's last region may be short. If a region has no valid stored
-// checksum and was last written before the given generation, Sums stores its checksum. All writes
-// of earlier generations must be durable, and the range must not be written concurrently.
+// Sums stores in the out slice the checksums of the regions in a range. The range must consist of
+// whole regions, except that the volume's last region may be short. If a region has no valid
+// checksum on disk and was last written before the given generation, Sums also saves its checksum
+// on disk. All writes of earlier generations must be durable, and the range must not be written
+// concurrently.
 func (s *Session) Sums(off, n int64, generation uint64, out []wire.Sum) error {
 	return s.do(func(r *Replica) error {
 		first, regions, err := r.regions(off, n, r.files.Size())
@@ -88,12 +89,12 @@ func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 	})
 }
 
-// Repair durably restores whole regions of a snapshot to their original content p. It returns
-// volume.ErrDamaged if the damage is in the base or if p cannot be verified.
+// Repair durably restores whole regions of a snapshot to their original content, which is given in
+// p. It returns volume.ErrDamaged if the damage is in the volume's base or if p cannot be verified.
 //
-// Any snapshot may share blocks with the base of a clone, and clones belong to other workloads. If
-// the volume has a clone on this server, p must therefore match the checksums that this replica has
-// recorded.
+// If the volume has a clone on this server, p must match the checksums that this replica has
+// recorded. Otherwise a repair could alter the data of another workload, because any snapshot may
+// share blocks with the clone's base.
 func (s *Session) Repair(id uint32, p []byte, off int64) error {
 	r := s.r
 	r.maintenance.Lock()
@@ -114,8 +115,8 @@ func (s *Session) Repair(id uint32, p []byte, off int64) error {
 }
 
 // snapshotRegions returns the regions of a snapshot that a range covers. The range may end at the
-// snapshot's recorded size, which is smaller than the local size if the replica had started to
-// grow.
+// size that the catalog records for the snapshot. That size is smaller than the snapshot's size on
+// this replica if the replica had already started to grow when the snapshot was taken.
 func (r *Replica) snapshotRegions(id uint32, off, n int64) (v *layer.View, first, count int, err error) {
 	if v, err = r.files.LastView(id); err == nil {
 		first, count, err = r.regions(off, n, off+n)

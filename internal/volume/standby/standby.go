@@ -1,8 +1,8 @@
-// Package standby provides a device that can be served before its volume is attached. It queues
-// requests until a real device is available.
+// Package standby provides a device that can be exported to clients before its volume is attached.
+// It queues requests until the attached volume's device is available.
 //
-// The agent decides when to attach, package mirror provides the real device, and package nbd
-// implements the protocol in front of it.
+// The agent decides when to attach, package mirror provides the attached volume's device, and
+// package nbd exports the standby device.
 package standby
 
 import (

@@ -20,7 +20,7 @@ type diskFile struct {
 	disk *Disk
 }
 
-// OnNextSync replaces the next file sync with do.
+// OnNextSync makes the next file sync call the given function instead of syncing.
 func (d *Disk) OnNextSync(do func() error) { d.nextSync.Store(&do) }
 
 // Open implements layer.FS.

@@ -31,8 +31,9 @@ type Env struct {
 	Dir     string
 }
 
-// Run runs the conformance suite against a store. open opens the store and closes it with
-// t.Cleanup. It may be called again before the cleanup runs.
+// Run runs the conformance suite against a store. The open callback must open the store and
+// register a t.Cleanup function that closes it. The suite may call the callback again before that
+// cleanup runs.
 func Run(t *testing.T, open func(t *testing.T, w Env) volume.Store) {
 	for name, test := range map[string]func(*subject){
 		"replicas":           (*subject).replicas,
@@ -235,8 +236,8 @@ func (s *subject) onePrimary() {
 	s.detach(second)
 }
 
-// crash checks that a primary that exits without detaching leaves the record unclean and loses no
-// acknowledged write.
+// crash checks that no acknowledged write is lost when a primary exits without detaching, and that
+// the volume's record does not show a clean detach afterwards.
 func (s *subject) crash() {
 	s.create()
 	a := s.attach()
@@ -253,8 +254,8 @@ func (s *subject) crash() {
 	s.detach(a)
 }
 
-// growth checks that a volume grows to the desired size in its record, and that the record shows
-// when it has.
+// growth checks that a volume grows to the desired size in its record, and that the record then
+// shows the new size.
 func (s *subject) growth() {
 	s.create()
 	a := s.attach()
@@ -347,7 +348,7 @@ func (s *subject) brokenDiskFUA() {
 }
 
 // diskBreaksOnce checks that every flush fails after one sync has failed, even if the next sync
-// succeeds. A disk reports lost data only to the first sync.
+// succeeds. This is necessary because a disk reports lost data only to the first sync.
 func (s *subject) diskBreaksOnce() {
 	s.create()
 	a := s.attach()

@@ -100,7 +100,7 @@ type Header struct {
 // Whole reports whether the stream is full rather than incremental.
 func (h Header) Whole() bool { return h.Base.ID == 0 }
 
-// check rejects a header that would not survive a round trip.
+// check rejects a header that would change if it were encoded and decoded again.
 func (h Header) check() error {
 	for _, t := range []struct {
 		text  string

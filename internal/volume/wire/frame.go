@@ -53,7 +53,8 @@ const magic = 0x34525241 // "ARR4"
 // Grain is the number of bytes covered by one bit of a Changed response, and by one Sum.
 const Grain = 1 << 20
 
-// BitBytes returns the size in bytes of a bitmap with one bit for each grain of n bytes.
+// BitBytes returns the size in bytes of a bitmap that covers a range of n bytes, with one bit per
+// chunk. grain is the chunk size in bytes.
 func BitBytes(n, grain int64) int64 {
 	bits := n / grain // rounding up by addition could overflow
 	if n%grain != 0 {
@@ -97,7 +98,8 @@ func (h Header) Message(data []byte) Message {
 	}
 }
 
-// ResponseBytes returns the length of the response payload that fills the message's data.
+// ResponseBytes returns the length of the payload that the response will carry, which is read into
+// the message's Data buffer.
 func (h Header) ResponseBytes() int64 {
 	switch h.Verb {
 	case Read, ReadVerified:

@@ -11,8 +11,8 @@ import (
 // Verb is the operation that a message requests of a replica.
 type Verb uint8
 
-// These are the verbs and their wire values. Verbs that read operate on a snapshot if the message
-// names one.
+// These are the operations that a message can request, with their wire values. If the message names
+// a snapshot, read operations read from that snapshot.
 const (
 	// Hello starts a session.
 	Hello Verb = iota + 1
@@ -28,24 +28,26 @@ const (
 	// Revert restores a range to its contents in the snapshot.
 	Revert
 	Flush
-	// Changed returns a bitmap of the parts of a range that were written since a generation or, for
-	// generation 0, that may contain non-zero data. It has one bit per Grain, lowest first.
+	// Changed returns a bitmap of the parts of a range that were written since the message's
+	// generation. For generation 0, it instead marks the parts that may contain non-zero data. Each
+	// bit covers Grain bytes, lowest bit first.
 	Changed
-	// Sums returns a Sum for each Grain of a range. The replica stores the checksums of data that
-	// was written before the message's Generation.
+	// Sums returns a checksum (Sum) for each Grain bytes of a range. The replica also saves the
+	// checksums of data that was written before the message's Generation.
 	Sums
 	// Repair rewrites a range of a snapshot with its original contents.
 	Repair
 	// Prepare creates the files that the next Snapshot needs, so that the snapshot is
 	// instantaneous.
 	Prepare
-	// Snapshot captures the replica's current contents as the snapshot.
+	// Snapshot saves the replica's current contents under the snapshot ID in the message.
 	Snapshot
 	// Resize grows the replica to Len.
 	Resize
-	// BeginSync starts a resync: it marks the replica as untrusted and grows it to Len. Only data
-	// written in generation Base or later can differ from the primary's data. The replica is
-	// emptied if it cannot identify that data or if there is no base.
+	// BeginSync starts a resync: it marks the replica as untrusted and grows it to Message.Len
+	// bytes. Message.Base is the oldest generation whose writes can differ from the primary's data.
+	// The replica erases its data if it cannot identify those writes, or if the message gives no
+	// base generation.
 	BeginSync
 	// EndSync flushes the replica and marks it Good.
 	EndSync
@@ -79,8 +81,8 @@ type Message struct {
 	Off, Len int64
 	// Data is the buffer to write from or read into.
 	Data []byte
-	// Generation is the generation of a change or snapshot, or the starting generation for Changed.
-	// For Base, see BeginSync.
+	// Generation is the generation of a write or snapshot. For the Changed verb, it is the oldest
+	// generation to report. Base is used by the BeginSync verb, and is described there.
 	Generation, Base uint64
 }
 
@@ -164,9 +166,9 @@ func StatusOf(err error) Status {
 // maxErrorText is the maximum length of a replica's error text in bytes.
 const maxErrorText = 1024
 
-// Err returns the error for a response that is not OK. The primary stores the payload in the
-// volume's record, so it is truncated and made valid UTF-8: a record that cannot be stored would
-// stall all writes.
+// Err returns the error for a response whose status is not OK. The payload is the error text, which
+// the primary stores in the volume's record. Err truncates the text and makes it valid UTF-8,
+// because a record that cannot be stored would stall all writes.
 func (h Header) Err(payload []byte) error {
 	text := strings.ToValidUTF8(string(payload[:min(len(payload), maxErrorText)]), "?")
 	switch meaning := statusErrors[h.Status]; {

@@ -504,7 +504,8 @@ func (x *GetRecordResponse) GetRecord() *Record {
 type GetCloudInitRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	MachineId string                 `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
-	// CloudInit.content_id of the machine, or of the checkpoint that it resumes from.
+	// Identifies the cloud-init data to return. It is the CloudInit.content_id of the machine, or of
+	// the checkpoint that the machine resumes from.
 	ContentId     string `protobuf:"bytes,2,opt,name=content_id,json=contentId,proto3" json:"content_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

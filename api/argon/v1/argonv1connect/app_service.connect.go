@@ -91,8 +91,9 @@ type AppServiceClient interface {
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
 	ExecInApp(context.Context) *connect.BidiStreamForClient[v1.ExecInAppRequest, v1.ExecInAppResponse]
-	// Certifies a public key for an app instance. Confined servers, which do not have the app CA, call
-	// it on a voter. The names in the certificate come from the catalog.
+	// Issues a certificate for an app instance's public key. Confined servers call it on a voter,
+	// because they do not have the CA that signs app certificates. The names in the certificate come
+	// from the catalog.
 	SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error)
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.
@@ -310,8 +311,9 @@ type AppServiceHandler interface {
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
 	ExecInApp(context.Context, *connect.BidiStream[v1.ExecInAppRequest, v1.ExecInAppResponse]) error
-	// Certifies a public key for an app instance. Confined servers, which do not have the app CA, call
-	// it on a voter. The names in the certificate come from the catalog.
+	// Issues a certificate for an app instance's public key. Confined servers call it on a voter,
+	// because they do not have the CA that signs app certificates. The names in the certificate come
+	// from the catalog.
 	SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error)
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.

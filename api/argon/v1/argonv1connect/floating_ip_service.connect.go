@@ -59,7 +59,7 @@ type FloatingIPServiceClient interface {
 	GetFloatingIP(context.Context, *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error)
 	// Changes the target of a floating IP.
 	SetFloatingIP(context.Context, *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error)
-	// Removes a floating IP. No server answers for it afterwards.
+	// Removes a floating IP. Afterwards, no server accepts traffic for the address.
 	RemoveFloatingIP(context.Context, *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error)
 }
 
@@ -148,7 +148,7 @@ type FloatingIPServiceHandler interface {
 	GetFloatingIP(context.Context, *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error)
 	// Changes the target of a floating IP.
 	SetFloatingIP(context.Context, *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error)
-	// Removes a floating IP. No server answers for it afterwards.
+	// Removes a floating IP. Afterwards, no server accepts traffic for the address.
 	RemoveFloatingIP(context.Context, *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error)
 }
 

@@ -66,8 +66,9 @@ type ImageServiceClient interface {
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// Streams an image's raw data from a server that stores it. For servers only.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
-	// Checks that a confined server may fetch an image. A server that stores the image but caches only
-	// part of the catalog calls it on a voter before serving FetchImage.
+	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
+	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
+	// FetchImage.
 	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
 }
 
@@ -185,8 +186,9 @@ type ImageServiceHandler interface {
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
 	// Streams an image's raw data from a server that stores it. For servers only.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error
-	// Checks that a confined server may fetch an image. A server that stores the image but caches only
-	// part of the catalog calls it on a voter before serving FetchImage.
+	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
+	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
+	// FetchImage.
 	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
 }
 

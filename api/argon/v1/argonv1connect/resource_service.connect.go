@@ -58,7 +58,8 @@ type ResourceServiceClient interface {
 	// Creates and updates resources in dependency order. It stops at the first error, does not
 	// roll back, never removes a resource, and does not wait for workloads to start.
 	Apply(context.Context, *connect.Request[v1.ApplyRequest]) (*connect.ServerStreamForClient[v1.ApplyResponse], error)
-	// Removes one resource that PlanApply lists for removal with the same files and selector.
+	// Removes one resource. The resource must be one that PlanApply, given the same files and
+	// selector, lists for removal.
 	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
 	// Exports resources as documents that Apply accepts unchanged.
 	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)
@@ -152,7 +153,8 @@ type ResourceServiceHandler interface {
 	// Creates and updates resources in dependency order. It stops at the first error, does not
 	// roll back, never removes a resource, and does not wait for workloads to start.
 	Apply(context.Context, *connect.Request[v1.ApplyRequest], *connect.ServerStream[v1.ApplyResponse]) error
-	// Removes one resource that PlanApply lists for removal with the same files and selector.
+	// Removes one resource. The resource must be one that PlanApply, given the same files and
+	// selector, lists for removal.
 	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
 	// Exports resources as documents that Apply accepts unchanged.
 	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)

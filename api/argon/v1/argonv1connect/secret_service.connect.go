@@ -61,9 +61,10 @@ type SecretServiceClient interface {
 	ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error)
 	// Removes a secret. It fails while an app uses the secret.
 	RemoveSecret(context.Context, *connect.Request[v1.RemoveSecretRequest]) (*connect.Response[v1.RemoveSecretResponse], error)
-	// Starts a rotation of the secret encryption key, or follows the one in progress. The rotation
-	// continues if the caller disconnects. It ends when all secrets are re-encrypted and the servers
-	// have deleted the old key.
+	// Starts a rotation of the secret encryption key and streams its progress. If a rotation is
+	// already in progress, it streams the progress of that one. The rotation continues if the caller
+	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
+	// key.
 	RotateSecretKey(context.Context, *connect.Request[v1.RotateSecretKeyRequest]) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error)
 	// Returns a secret encryption key if the called server has it. Only servers that may vote can call
 	// it.
@@ -170,9 +171,10 @@ type SecretServiceHandler interface {
 	ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error)
 	// Removes a secret. It fails while an app uses the secret.
 	RemoveSecret(context.Context, *connect.Request[v1.RemoveSecretRequest]) (*connect.Response[v1.RemoveSecretResponse], error)
-	// Starts a rotation of the secret encryption key, or follows the one in progress. The rotation
-	// continues if the caller disconnects. It ends when all secrets are re-encrypted and the servers
-	// have deleted the old key.
+	// Starts a rotation of the secret encryption key and streams its progress. If a rotation is
+	// already in progress, it streams the progress of that one. The rotation continues if the caller
+	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
+	// key.
 	RotateSecretKey(context.Context, *connect.Request[v1.RotateSecretKeyRequest], *connect.ServerStream[v1.RotateSecretKeyResponse]) error
 	// Returns a secret encryption key if the called server has it. Only servers that may vote can call
 	// it.

@@ -8,8 +8,8 @@ import (
 	"os/exec"
 )
 
-// ext4Options override the defaults in the superblock that affect the host or durability. A
-// superblock can ask for errors=panic, for example.
+// ext4Options are mount options that override those defaults in the superblock that affect the host
+// or durability. Without them, a superblock could select errors=panic, for example.
 const ext4Options = "errors=remount-ro,barrier,block_validity,discard"
 
 // ext4Superblock is an ext4 superblock. See https://docs.kernel.org/filesystems/ext4/super.html.
@@ -26,8 +26,8 @@ func (s ext4Superblock) hasExternalJournal() bool {
 	return [16]byte(s[0xd0:0xe0]) != [16]byte{} || binary.LittleEndian.Uint32(s[0xe4:]) != 0
 }
 
-// readExt4Superblock reads the superblock. It rejects an external journal, because e2fsck and the
-// kernel would open a device of the host that the file system has chosen.
+// readExt4Superblock reads the superblock. It rejects an external journal, because the file system
+// could otherwise make e2fsck and the kernel open any device on the host.
 func (d *Disk) readExt4Superblock() (ext4Superblock, error) {
 	b, err := d.readEnds()
 	if err != nil {
@@ -40,8 +40,9 @@ func (d *Disk) readExt4Superblock() (ext4Superblock, error) {
 	return s, nil
 }
 
-// checkExt4 repairs the file system after a crash, and removes the mount options that its
-// superblock stores. Some of those, such as journal_path, cannot be overridden.
+// checkExt4 repairs the file system after a crash, and removes the mount options that are stored in
+// its superblock. They must be removed because some, such as journal_path, cannot be overridden at
+// mount time.
 func (d *Disk) checkExt4() error {
 	if _, err := d.readExt4Superblock(); err != nil {
 		return err
@@ -51,7 +52,7 @@ func (d *Disk) checkExt4() error {
 	if exit := (*exec.ExitError)(nil); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != repaired) {
 		return err
 	}
-	// Replaying the journal can replace the superblock.
+	// Read the superblock again, because replaying the journal can replace it.
 	s, err := d.readExt4Superblock()
 	if err != nil || s.mountOptions() == "" {
 		return err

@@ -77,7 +77,8 @@ func TestExternalJournalIsRejected(t *testing.T) {
 	}
 }
 
-// A file system that has been grown covers the last sector, so a file's content can end up there.
+// A file system that has been grown covers the device's last sector, where the marker for an
+// unfinished format is kept. File content in that sector must not be mistaken for the marker.
 func TestFileContentIsNotTakenForFormatMark(t *testing.T) {
 	v := newVolume(t)
 	files, image := t.TempDir(), filepath.Join(t.TempDir(), "image")

@@ -23,8 +23,9 @@ type fileSystem struct {
 	options     string
 	// size returns the file system's size in bytes, given the start of the device.
 	size func(head []byte) int64
-	// mkfs returns the command that creates a file system in the first kib KiB of device. grow
-	// returns the command that expands it to fill the device.
+	// mkfs returns the command that creates a file system at the start of a device, with the given
+	// size in KiB. The grow function returns the command that expands the file system to fill the
+	// device.
 	mkfs func(device, kib string) (program string, args []string)
 	grow func(device, dir string) (program string, args []string)
 }
@@ -81,8 +82,8 @@ func (d *Disk) grow() error {
 
 // formatMarker is written to a device while it is being formatted, so that a format interrupted by
 // a crash is not mistaken for data. mkfs may write anywhere in the range that it is given, so the
-// marker is in the device's last bytes, which are withheld from mkfs. The file system can only grow
-// over them later.
+// marker is in the device's last bytes, which are outside that range. The file system covers those
+// bytes only if it is grown later.
 const formatMarker = "argon: a file system is being made here"
 
 const (
@@ -100,7 +101,8 @@ func (d *Disk) ensureFileSystem() (fileSystem, error) {
 	all := []fileSystem{ext4, xfs}
 	marked := bytes.HasPrefix(b.end, []byte(formatMarker))
 	for _, kind := range all {
-		// If the file system covers the last sector, an apparent marker is really a file's content.
+		// If the file system covers the last sector, bytes there that look like formatMarker are
+		// really the content of a file.
 		found := string(b.head[kind.magicOffset:kind.magicOffset+int64(len(kind.magic))]) == kind.magic
 		if found && (!marked || kind.size(b.head) > b.size-markerSize) {
 			return kind, d.check(kind)
@@ -162,7 +164,8 @@ func (d *Disk) check(kind fileSystem) error {
 	return d.checkExt4()
 }
 
-// format creates a file system, which becomes valid when the marker is removed.
+// format creates a file system. The file system counts as valid only once formatMarker has been
+// cleared from the device.
 func (d *Disk) format(kind fileSystem) error {
 	size, err := d.writeMarker([]byte(formatMarker))
 	if err != nil {

@@ -96,12 +96,13 @@ func (l *loopFrontend) serve() error {
 	return nil
 }
 
-// startFlusher starts a process that memory reclaim depends on. The kernel must not make that
-// process wait for reclaim.
+// startFlusher starts a process that writes back dirty pages. The kernel's memory reclaim waits for
+// those writes, so the process must be exempt from waiting for reclaim itself.
 func startFlusher(cmd *exec.Cmd) error {
 	runtime.LockOSThread() // children inherit the flag from the thread
 	defer runtime.UnlockOSThread()
-	// This needs CAP_SYS_RESOURCE. Without it, only the I/O cgroup protects the process.
+	// PR_SET_IO_FLUSHER needs CAP_SYS_RESOURCE. Without it, only the separate I/O cgroup keeps the
+	// process from blocking on memory reclaim.
 	if unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0) == nil {
 		defer func() { _ = unix.Prctl(unix.PR_SET_IO_FLUSHER, 0, 0, 0, 0) }()
 	}

@@ -19,8 +19,9 @@ import (
 type Options struct {
 	// Source is a volume's NBD socket, or a block device.
 	Source string
-	// Serve is the command line of a process that calls the Serve function. Mount appends that
-	// function's arguments. It is required if Source is a socket and the kernel has no NBD support.
+	// Serve is the command line of a process that calls this package's Serve function. Mount
+	// appends that function's arguments to it. The field is required if Source is a socket and the
+	// kernel has no NBD support.
 	Serve []string
 	// IOGroup is the cgroup in which Serve runs. If it is nil, Serve runs in the caller's cgroup,
 	// which must then not share a memory limit with the processes that write to the volume.
@@ -29,7 +30,7 @@ type Options struct {
 	// kills this process must call nbddevice.Release.
 	Devices *nbddevice.Devices
 	// At is the mount point. Its parent directory must be a separate mount that contains only
-	// volumes, so that one volume's FUSE server does not pin another volume.
+	// volumes, so that the FUSE server of one volume does not keep another volume mounted.
 	At       string
 	ReadOnly bool
 	// FileSystem is the file system to create on an unformatted volume: ext4 (the default) or xfs.

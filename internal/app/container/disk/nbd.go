@@ -80,7 +80,8 @@ func (l *nbdFrontend) reconnectLoop(ctx context.Context, conn *os.File) {
 	}
 }
 
-// reconnectPauses are the intervals at which the kernel is offered the same connection again.
+// reconnectPauses are the intervals between repeated attempts to pass the same connection to the
+// kernel's NBD driver.
 var reconnectPauses = backoff.Exponential{Initial: 10 * time.Millisecond, Max: time.Minute}
 
 // use passes a connection to the device and blocks until the connection ends.

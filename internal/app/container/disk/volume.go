@@ -43,7 +43,8 @@ func (v *volume) close() {
 	}
 }
 
-// grow refreshes the volume's size. It fails if the volume is smaller than least bytes.
+// grow refreshes the volume's size. It fails if the volume is smaller than the given minimum, in
+// bytes.
 func (v *volume) grow(ctx context.Context, least int64) error {
 	size, err := sizeOf(ctx, v.socket, least)
 	if err == nil {
@@ -52,7 +53,8 @@ func (v *volume) grow(ctx context.Context, least int64) error {
 	return err
 }
 
-// sizeOf returns a volume's size. It fails if the volume is smaller than least bytes.
+// sizeOf returns a volume's size. It fails if the volume is smaller than the given minimum, in
+// bytes.
 func sizeOf(ctx context.Context, socket string, least int64) (int64, error) {
 	c, err := nbdclient.Dial(ctx, socket, nbdclient.Options{})
 	if err != nil {
@@ -116,8 +118,8 @@ func (v *volume) dropClient(c *nbdclient.Client) {
 	c.Abort()
 }
 
-// do retries a request until the volume replies. If the volume is full, do waits for space, as a
-// machine would. It passes on any other error that the volume returns.
+// do retries a request until the volume replies. If the volume is full, do waits for free space,
+// just as a virtual machine pauses on a full disk. Any other error from the volume is returned.
 func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 	for failures := 1; ; failures++ {
 		c, err := v.current(ctx)
@@ -152,7 +154,8 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 // maxStatusBytes is the maximum range of a block status request. NBD lengths have 32 bits.
 const maxStatusBytes = 1 << 30
 
-// extent returns the length of the extent at off, and whether it is known to be zero.
+// extent returns the length of the extent that starts at the given offset, and whether the extent
+// is known to contain only zeros.
 func (v *volume) extent(ctx context.Context, off, most int64) (n int64, zero bool, err error) {
 	length := min(maxStatusBytes, most)
 	c, err := v.current(ctx)

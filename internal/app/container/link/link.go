@@ -30,8 +30,8 @@ const (
 // Conn is one end of a SOCK_SEQPACKET connection.
 type Conn struct{ *net.UnixConn }
 
-// Pair creates a connection to a child process that is about to start. The caller passes theirs to
-// the child and then closes it.
+// Pair creates a connection to a child process that is about to start. It returns the caller's end
+// and a file for the child's end. The caller passes the file to the child and then closes it.
 func Pair() (ours Conn, theirs *os.File, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

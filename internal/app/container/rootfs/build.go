@@ -156,8 +156,8 @@ func imageFromTarball(file, architecture string) (v1.Image, error) {
 	return withLayer(architecture, v1.Config{}, func() (io.ReadCloser, error) { return os.Open(file) })
 }
 
-// oneLayer builds a single-layer image from the output of write, which must be the same on every
-// call.
+// oneLayer builds a single-layer image from the output of the write callback, which must produce
+// the same output on every call.
 func oneLayer(architecture string, c v1.Config, write func(*tar.Writer) error) (v1.Image, error) {
 	return withLayer(architecture, c, func() (io.ReadCloser, error) {
 		r, w := io.Pipe()

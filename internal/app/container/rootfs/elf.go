@@ -12,8 +12,8 @@ import (
 const maxProgramHeaderBytes = 64 << 10
 
 // readELF parses the file header and the program headers of an untrusted ELF file. It hides the
-// sections from debug/elf, which would decompress the table of section names and copy a name for
-// each section. A file of 1 MiB can need 64 GiB for that.
+// sections from debug/elf, which would otherwise decompress the table of section names and copy a
+// name for each section. A crafted 1 MiB file could make those copies take 64 GiB of memory.
 func readELF(r io.ReaderAt) (*elf.File, error) {
 	header := make([]byte, binary.Size(elf.Header64{}))
 	if _, err := r.ReadAt(header, 0); err != nil {

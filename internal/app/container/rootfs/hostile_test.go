@@ -88,7 +88,7 @@ func TestLoadIgnoresSectionNames(t *testing.T) {
 	}
 }
 
-// hookedImage is an image that calls its during function while it is being unpacked.
+// hookedImage is an image that calls a test hook while it is being unpacked.
 type hookedImage struct {
 	v1.Image
 	during func()

@@ -26,12 +26,13 @@ type unpacker struct {
 	root *os.Root
 	// left is the remaining disk budget, in bytes.
 	left int64
-	// unread is how many more bytes of decompressed layers may be read.
+	// unread is the remaining number of bytes that may be read from the decompressed layers.
 	unread int64
 	space  *spaceGuard
 	// pathBytes is the memory that the paths of the current layer use.
 	pathBytes int
-	// created holds the paths of the current layer. Whiteouts apply only to lower layers.
+	// created holds the paths that the current layer has created. Whiteouts must not remove them,
+	// because whiteouts apply only to lower layers.
 	created map[string]bool
 	// dirs caches resolved directory paths. It is cleared when a symlink may have changed.
 	dirs map[string]string
@@ -178,7 +179,8 @@ func (u *unpacker) file(at string, h *tar.Header, content io.Reader) (err error)
 	}
 	const prefix = "SCHILY.xattr."
 	for key, value := range h.PAXRecords {
-		// Other attributes are specific to the system that built the image.
+		// Keep only file capabilities and user attributes. Other extended attributes are specific
+		// to the system that built the image.
 		if name, ok := strings.CutPrefix(key, prefix); ok && (name == "security.capability" || strings.HasPrefix(name, "user.")) {
 			if err := unix.Fsetxattr(int(f.Fd()), name, []byte(value), 0); err != nil && !errors.Is(err, unix.ENOTSUP) {
 				return fmt.Errorf("set xattr %s: %w", name, err)

@@ -23,8 +23,8 @@ var errPathTooLong = fmt.Errorf("the path is longer than %d bytes", maxPathLengt
 const (
 	// maxPathLength is the kernel's PATH_MAX. Resolving a path takes time quadratic in its depth.
 	maxPathLength = 4096
-	// maxPathBytes limits the memory for the paths of one layer. Each costs its length plus
-	// pathOverhead, so a layer can have about a million files.
+	// maxPathBytes limits the memory that holds the file paths of one image layer. Each path counts
+	// as its length plus pathOverhead, so a layer can have about a million files.
 	maxPathBytes = 256 << 20
 	pathOverhead = 128
 	// maxZstdWindow limits the decoder's memory. It is the zstd tool's default limit.
@@ -54,7 +54,7 @@ func openLayer(l v1.Layer) (io.ReadCloser, error) {
 	}{decoder, compressed}, nil
 }
 
-// reserve accounts for size bytes on disk and for the inode that holds them.
+// reserve counts a file of size bytes, plus its inode, toward the limit on the unpacked size.
 func (u *unpacker) reserve(size int64) error {
 	if size > u.left-perFile {
 		return ErrTooLarge
@@ -63,7 +63,8 @@ func (u *unpacker) reserve(size int64) error {
 	return u.space.use(perFile)
 }
 
-// remember accounts for a path that stays in memory until the layer is unpacked.
+// remember counts a file path toward maxPathBytes, because the path stays in memory until the image
+// layer is unpacked.
 func (u *unpacker) remember(path string) error {
 	if u.pathBytes += len(path) + pathOverhead; u.pathBytes > maxPathBytes {
 		return errTooManyFiles

@@ -32,7 +32,7 @@ type LoadOptions struct {
 	// Spool is the directory for the decompressed copy of a compressed archive, which exists while
 	// the image is open. It defaults to the system's temporary directory.
 	Spool string
-	// MaxSpoolBytes limits the size of that file. Zero means no limit.
+	// MaxSpoolBytes limits the size of the decompressed copy in Spool. Zero means no limit.
 	MaxSpoolBytes int64
 }
 

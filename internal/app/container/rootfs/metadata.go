@@ -20,7 +20,8 @@ import (
 const (
 	// maxMetadataBytes limits one JSON document. Registries apply the same limit to manifests.
 	maxMetadataBytes = 4 << 20
-	// maxMetadataValues limits the commas in a document, and so its array elements and fields.
+	// maxMetadataValues limits the number of commas in a JSON document, which bounds the number of
+	// its array elements and fields.
 	maxMetadataValues = 50_000
 	// maxLayers limits the layers of an image, because the metadata is parsed again for each layer.
 	// It is twice Docker's limit.
@@ -64,7 +65,8 @@ func checkManifest(img v1.Image) error {
 	return err
 }
 
-// checkDockerArchive applies the limits to the files that package tarball reads into memory.
+// checkDockerArchive applies the metadata limits to those files in a Docker archive that the
+// tarball package reads into memory.
 func checkDockerArchive(file string) error {
 	data, err := readArchived(file, "manifest.json")
 	if err != nil {
@@ -84,7 +86,8 @@ func checkDockerArchive(file string) error {
 	return err
 }
 
-// readArchived reads the first entry with this name, which is the entry that package tarball uses.
+// readArchived reads the first archive entry with the given name. If there are duplicates, the
+// tarball package also uses the first.
 func readArchived(file, name string) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -105,7 +108,8 @@ func readArchived(file, name string) ([]byte, error) {
 	}
 }
 
-// metadataTransport applies the limits to every response until layers is set.
+// metadataTransport applies the metadata limits to every HTTP response until its "layers" field is
+// set.
 type metadataTransport struct {
 	next      http.RoundTripper
 	layers    atomic.Bool

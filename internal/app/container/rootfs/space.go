@@ -7,14 +7,15 @@ import (
 	"github.com/argon-cluster/argon/internal/host"
 )
 
-// errLowSpace means that half of the disk space that was free when unpacking began is used.
+// errLowSpace means that half of the disk space that was free at the start of unpacking has been
+// used up.
 var errLowSpace = errors.New("too little free disk space to unpack the image; free some, or wait until other images are unpacked")
 
 // spaceCheckBytes is how much is written between two checks of the free space.
 const spaceCheckBytes = 1 << 20
 
-// spaceGuard stops unpacking when half of the space that was free at the start is used. Unlike a
-// byte limit, it also counts concurrent unpacks and metadata such as extended attributes.
+// spaceGuard stops unpacking once half of the initially free disk space has been used up. Unlike a
+// byte limit, it also accounts for concurrent unpacks and for metadata such as extended attributes.
 type spaceGuard struct {
 	dir       string
 	floor     uint64

@@ -11,7 +11,8 @@ import (
 )
 
 func TestLoadRefusesTruncatedFiles(t *testing.T) {
-	// The test binary may be linked dynamically, which Load refuses first.
+	// Use busybox instead of the test binary, which may be dynamically linked. Load would reject
+	// such a binary before it checks for truncation.
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
 		t.Skip("needs busybox from the busybox-static package")

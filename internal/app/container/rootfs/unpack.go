@@ -104,7 +104,8 @@ func tryLockDir(dir string) (*os.File, error) {
 	return nil, err
 }
 
-// unpackLocked unpacks an image to part, which the caller has locked, and renames part to dir.
+// unpackLocked unpacks an image into the temporary directory named by "part", and then renames that
+// directory to dir. The caller must have locked the temporary directory.
 func unpackLocked(ctx context.Context, img v1.Image, dir, part string, maxBytes int64) (Tree, error) {
 	if t, err := Open(dir); err == nil {
 		return t, os.RemoveAll(part)

@@ -26,9 +26,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
-// Dir is a directory that exists on every host and that all users may traverse. The shim has a
-// private tmpfs mounted over it for everything that runc needs, because a container's users cannot
-// traverse the server's directories. Root is the container's root file system inside it.
+// Dir is a directory that exists on every host and that all users may traverse. A container's users
+// cannot traverse the server's own directories, so everything that runc needs is kept in a tmpfs
+// that is mounted over Dir, visible only to the shim. Root is the container's root file system
+// inside Dir.
 const (
 	Dir  = "/dev/shm"
 	Root = Dir + "/root"
@@ -38,7 +39,7 @@ const (
 // so the processes that it starts are reparented to the namespace's init process, the shim. The
 // zero value is ready to use.
 type Runner struct {
-	// calls numbers the temporary files passed to runc.
+	// calls is a counter that gives each temporary file for runc a unique number.
 	calls atomic.Uint64
 	// execMu is held while Exec starts a process.
 	execMu sync.Mutex
@@ -61,7 +62,8 @@ const containerID = "c"
 var errNoRunc = errors.New("runc was not found: install it (Debian: runc)")
 
 // Create creates the container and returns its main process, which waits for Start. The process
-// uses stdio or, if the spec requests one, a terminal, which is returned.
+// uses the files in stdio, unless the spec requests a terminal. In that case Create also returns
+// the terminal.
 func (r *Runner) Create(b *specs.Spec, stdio [3]*os.File) (one *os.Process, terminal *os.File, err error) {
 	if err := write(filepath.Join(Dir, "config.json"), b); err != nil {
 		return nil, nil, err
@@ -78,9 +80,9 @@ func (r *Runner) Start() error {
 	return r.call(exec.Command("runc"), "start", containerID)
 }
 
-// Exec runs an additional process in the container. The process uses stdio or, if p requests one, a
-// terminal, which is returned. The caller must wait for the process, and must not start any other
-// child during the call.
+// Exec runs an additional process in the container. The process uses the files in stdio, unless p
+// requests a terminal. In that case Exec also returns the terminal. The caller must wait for the
+// process, and must not start any other child during the call.
 func (r *Runner) Exec(p *specs.Process, stdio [3]*os.File) (one *os.Process, terminal *os.File, err error) {
 	file := r.file("process")
 	defer os.Remove(file)
@@ -187,8 +189,8 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 // maxOpen is the soft limit on a process's open files.
 const maxOpen = 65536
 
-// Rlimits returns the resource limits for a process whose user may have the given number of
-// processes and threads. No limit exceeds the server's own.
+// Rlimits returns the resource limits for a container process. The argument is the maximum number
+// of processes and threads for its user. No limit exceeds the server's own.
 func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
 	var list []specs.POSIXRlimit
 	for _, l := range []struct {
@@ -205,8 +207,8 @@ func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
 	return list, nil
 }
 
-// call runs runc. The cgroup file system is read-only, which --rootless makes runc tolerate, so the
-// processes that it starts stay in the shim's cgroup.
+// call runs runc. The cgroup file system is read-only, so the processes that runc starts stay in
+// the shim's cgroup. The --rootless flag makes runc tolerate the read-only mount.
 func (r *Runner) call(cmd *exec.Cmd, args ...string) error {
 	log := r.file("log")
 	defer os.Remove(log)

@@ -23,10 +23,11 @@ func processes() (map[int]bool, error) {
 	return pids, nil
 }
 
-// reapStrays kills and reaps the children that are not in before. When runc fails halfway, it
-// leaves such children to the shim without reporting their PIDs. The kernel reports the exit of a
-// container's main process only after all other processes in its namespace have been reaped
-// (zap_pid_ns_processes), so a single stray would block it forever.
+// reapStrays kills and reaps the child processes whose PIDs are not in the set "before". When runc
+// fails halfway, it leaves such children to the shim without reporting their PIDs. The kernel
+// reports the exit of a container's main process only after all other processes in its namespace
+// have been reaped (zap_pid_ns_processes), so a single unreaped child would block that report
+// forever.
 func reapStrays(before map[int]bool) error {
 	for again := true; again; { // a stray may have forked in the meantime
 		now, err := processes()

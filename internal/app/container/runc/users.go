@@ -21,12 +21,13 @@ type Users struct {
 const (
 	// RangeSize is the number of user IDs per container.
 	RangeSize = 1 << 16
-	// firstUser is the lowest ID given to containers. It is above the IDs used for machines
-	// (package confine), and the ranges end below those that systemd leaves unassigned
-	// (UIDS-GIDS.md).
+	// firstUser is the lowest host user ID given to containers. It is above the IDs that the
+	// confine package uses for machines. The containers' ID ranges end below the IDs that systemd
+	// leaves unassigned (UIDS-GIDS.md).
 	firstUser  = 0x7100_0000
 	userRanges = (0x8000_0000 - firstUser) / RangeSize
-	// sandboxRanges is the number of ranges at the start that are reserved for package sandbox.
+	// sandboxRanges is the number of user ID ranges, counted from the first, that are reserved for
+	// the sandbox package.
 	sandboxRanges = 256
 )
 
@@ -60,7 +61,7 @@ func FindUser(root, name string) (specs.User, error) {
 		return specs.User{}, fmt.Errorf("look up user %q: %w", name, err)
 	}
 	defer dir.Close()
-	// Most images have these files, but numeric IDs work without them.
+	// Most images have /etc/passwd and /etc/group, but numeric IDs work without them.
 	var passwd, group io.Reader
 	if f, err := openRegular(dir, "etc/passwd"); err == nil {
 		defer f.Close()

@@ -11,8 +11,8 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 )
 
-// Two containers never get the same range, even with the same ID, and a released range can be
-// reused.
+// Two containers never get the same range of user IDs, even if they have the same container ID. A
+// released range can be reused.
 func TestAllocateUsers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "users")
 	first, held, err := AllocateUsers(path, "a")

@@ -89,7 +89,8 @@ func ownMounts(mounts []container.Mount) []specs.Mount {
 	slices.SortStableFunc(mounts, func(a, b container.Mount) int { return strings.Compare(path.Clean(a.Target), path.Clean(b.Target)) })
 	list := make([]specs.Mount, len(mounts))
 	for i, m := range mounts {
-		// Other flags were set when the source was mounted, and cannot be cleared here.
+		// Pass only the "bind" option. The other mount flags were set when the source was mounted,
+		// and cannot be cleared here.
 		list[i] = specs.Mount{Destination: path.Clean(m.Target), Type: "bind", Source: m.Source, Options: []string{"bind"}}
 	}
 	return list

@@ -15,7 +15,8 @@ import (
 // returns the mounts, and a writable handle to that directory for the shim. The container cannot
 // write to the files, because each is covered by a read-only mount.
 func (k *creator) placeFiles() (placed []container.Mount, dir *os.File, err error) {
-	// Hold only the directory: a file that is open for writing could not be executed.
+	// Keep only the directory open, and not its files, because a file that is open for writing
+	// cannot be executed.
 	fd, err := unix.OpenTree(unix.AT_FDCWD, filesDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return nil, nil, fmt.Errorf("clone the mount of the files injected into the container: %w", err)

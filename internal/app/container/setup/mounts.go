@@ -16,10 +16,11 @@ import (
 
 // This file mounts a container's root file system, and ID-maps host files to the container's users.
 
-// newUserNamespace creates a user namespace for ID-mapped mounts, through which the container's
-// users own the files.
+// newUserNamespace creates a user namespace for ID-mapped mounts. Such mounts make host files
+// appear to be owned by the container's users.
 func newUserNamespace(u runc.Users) (*os.File, error) {
-	// Any process can create the namespace, which then lives as long as the open file.
+	// Creating the namespace requires a process, and any program will do. The namespace then lives
+	// for as long as the returned file is open.
 	cmd := exec.Command("cat")
 	ids := []syscall.SysProcIDMap{{HostID: int(u.First), Size: runc.RangeSize}}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids}
@@ -64,8 +65,9 @@ func bind(source, target string, flags uint64, ns *os.File) error {
 	return nil
 }
 
-// mountLayer mounts an empty writable layer of size bytes at layerDir, and stores it in dir. The
-// layer is not ID-mapped: its files belong to the container's host users.
+// mountLayer creates the container's empty writable overlay layer, of size bytes, and mounts it at
+// layerDir. Its data is stored in dir. The layer is not ID-mapped: its files belong to the host
+// user IDs that are reserved for the container.
 func mountLayer(u runc.Users, dir string, size int64) error {
 	if err := os.Mkdir(layerDir, 0o755); err != nil {
 		return err

@@ -36,7 +36,7 @@ type creator struct {
 	spec  container.Spec
 	users runc.Users
 	user  specs.User
-	// serve holds the arguments that make this executable serve a volume.
+	// serve holds the command-line arguments that start this executable as a volume's FUSE server.
 	serve []string
 	// devices allocates kernel NBD devices for volumes. It is nil if the kernel has no NBD support.
 	devices *nbddevice.Devices
@@ -138,8 +138,8 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 	}
 	m, err := k.runcCreate(mounts.placed, stdout, stderr)
 	if err == nil {
-		// From here on this process only serves volumes. It joins the I/O cgroup because writeback
-		// depends on it to reconnect NBD devices.
+		// From here on this process only serves volumes. It joins the I/O cgroup because it
+		// reconnects the NBD devices, and kernel writeback depends on those connections.
 		err = k.ioGroup.Enter()
 	}
 	if err != nil {

@@ -45,7 +45,7 @@ func tree(t *testing.T, entries ...string) string {
 
 func TestMountTargets(t *testing.T) {
 	for name, c := range map[string]struct {
-		// volume is the content of each mount's source.
+		// volume lists the files in the source directory of each mount.
 		image, volume []string
 		readOnly      bool
 		targets, want []string

@@ -91,9 +91,9 @@ func moveMount(tree int, at string, attributes *unix.MountAttr) error {
 	return unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH)
 }
 
-// cloneCgroupMount returns a detached clone of the host's cgroup v2 mount. The caller attaches it
-// read-only, so that runc leaves the container in the shim's cgroup. A fresh mount would change the
-// host's mount options.
+// cloneCgroupMount returns a detached clone of the host's cgroup v2 mount. It clones the mount
+// because mounting cgroup v2 again would change the host's mount options. The caller attaches the
+// clone read-only, so that runc leaves the container in the shim's cgroup.
 func cloneCgroupMount() (tree int, err error) {
 	for _, path := range []string{cgroupDir, cgroupDir + "/unified"} {
 		var about unix.Statfs_t

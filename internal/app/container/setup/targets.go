@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// runc prepares a container's mounts while the host's file system is still its root, and some
-// releases follow symlinks in the image when they do (CVE-2026-41579). The functions in this file
-// therefore give runc mount targets that contain no symlink. The result cannot go stale, because
-// no process runs in the container yet.
+// runc prepares a container's mounts while the host's file system is still its root, and some runc
+// releases follow symlinks in the image during that step (CVE-2026-41579). The functions in this
+// file therefore give runc mount targets that contain no symlink. The resolved targets cannot go
+// stale, because no process runs in the container yet.
 
 // maxSymlinks limits the symlinks in one path, as the kernel does.
 const maxSymlinks = 40

@@ -47,7 +47,8 @@ func (k *creator) prepareVolumes() (err error) {
 	return err
 }
 
-// placeMounts stages the container's mounts, blocking until its volumes are served.
+// placeMounts mounts the container's directories and volumes at staging paths from which runc can
+// bind them. It blocks until the volumes are being served.
 func (k *creator) placeMounts(ns *os.File) (*mounts, error) {
 	all := &mounts{}
 	for i, m := range k.spec.Mounts {
@@ -100,8 +101,8 @@ func (k *creator) mountVolume(m container.Mount, at string) (*disk.Disk, error) 
 	})
 }
 
-// chownVolume gives a new volume's root the owner and mode of the image directory that it covers.
-// If there is none, the container's user owns it.
+// chownVolume gives a new volume's root directory the owner and mode of the image's directory at
+// the mount target. If the image has no such directory, the container's user becomes the owner.
 func (k *creator) chownVolume(dir, target string) error {
 	owner, mode := k.user, os.FileMode(0o755)
 	root, err := os.OpenRoot(runc.Root)

@@ -17,8 +17,8 @@ import (
 
 // Report is one report from the guest.
 type Report struct {
-	// Count is the highest number whose fsync has returned. Found is the number that was on the
-	// disk when the guest booted.
+	// Count is the highest counter value that the guest has written and fsynced. Found is the value
+	// that was on the disk when the guest booted.
 	Count, Found uint64
 	// Boot is the guest's boot ID, which changes at every start.
 	Boot string

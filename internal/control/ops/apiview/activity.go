@@ -65,8 +65,8 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 	return append(lines, flattening(st, v)...)
 }
 
-// imageFetchProgress describes the progress of the image copy that a replica will be created from,
-// or returns "" if the replica is not waiting for one.
+// imageFetchProgress describes how far a replica's server has got in fetching the image from which
+// the replica will be created. It returns "" if the replica is not waiting for an image.
 func imageFetchProgress(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
 	i := st.Images.Get(v.GetBase().GetImageId())
 	if i == nil || r.GetState() != creating {
@@ -148,8 +148,8 @@ func baseName(st *catalog.State, b *argonv1.Base) string {
 	return ""
 }
 
-// progress formats the progress of an operation. If started and now are given, it adds the
-// remaining time at the current rate.
+// progress formats the progress of an operation. If the start time and the current time are given,
+// it adds the remaining time at the current rate.
 func progress(done, total uint64, started, now *timestamppb.Timestamp) string {
 	if total == 0 {
 		return "starting"

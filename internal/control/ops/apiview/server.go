@@ -35,7 +35,7 @@ func HasOnlyInSyncReplica(st *catalog.State, v *argonv1.Volume, serverID string)
 	return here && !elsewhere
 }
 
-// SoleImageCopies returns the names of the images whose only copy is on a server.
+// SoleImageCopies returns the names of the images whose only copy is on the given server.
 func SoleImageCopies(st *catalog.State, serverID string) []string {
 	var names []string
 	for _, i := range ops.SortByName(st.ImagesOn(serverID)) {

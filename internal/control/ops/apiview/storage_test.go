@@ -12,8 +12,9 @@ func onlyOn(key, value string) *argonv1.Storage {
 	return &argonv1.Storage{ServerLabels: map[string]string{key: value}}
 }
 
-// TestMisplacedVolumeWarning checks that a volume that is misplaced, for example because its server
-// lost a label, causes a warning that explains what keeps the replica from moving.
+// TestMisplacedVolumeWarning checks the warning for a replica that violates its volume's placement
+// constraints, for example because its server lost a label. The warning must explain why the
+// replica cannot move.
 func TestMisplacedVolumeWarning(t *testing.T) {
 	st := opstest.NewState("a", "b", "c")
 	st.Servers.Get("a").Meta.Labels = map[string]string{"room": "1"}

@@ -53,7 +53,8 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 		if err := cmp.Or(ops.SetLabels("app", g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
 			return err
 		}
-		// Transactions that publish ports serialize on the oldest server's record; see planMachine.
+		// Write the oldest server's record too. Every transaction that publishes ports does so,
+		// which makes concurrent ones conflict; see planMachine.
 		txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
 		holdGroupOwner(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)

@@ -86,8 +86,9 @@ func (f *follower) startReading(m *argonv1.Machine, at string) bool {
 	return true
 }
 
-// stopIfMoved reports whether an instance has left the server or no longer exists, so that its log
-// there need not be retried. If so, it marks the log as no longer being read.
+// stopIfMoved reports whether an instance has left the given server or no longer exists. In that
+// case there is no need to retry reading its log from that server, so stopIfMoved marks the log as
+// no longer being read.
 func (f *follower) stopIfMoved(m *argonv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -11,8 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// An app can join another app's messaging group (Container.messaging_group) only if that app lists
-// it in AppSpec.allow_messaging. Both sides are checked when they are written.
+// An app can join another app's messaging group (Container.messaging_group) only if the group's
+// owner lists it in AppSpec.allow_messaging. This rule is checked whenever either app is created or
+// updated.
 
 // joinedGroup returns the messaging group that g is about to join, or "" if that does not change.
 func joinedGroup(st *catalog.State, g *argonv1.App) string {
@@ -41,8 +42,8 @@ func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// checkGroupMembers rejects g if an app in g's messaging group is not in g's list of allowed
-// members. This also applies to a new app that reuses the name of a removed app whose group still
+// checkGroupMembers returns an error if app g owns a messaging group that has a member which g does
+// not allow. This also applies to a new app that reuses the name of a removed app whose group still
 // has members.
 func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	name, allowed := g.GetMeta().GetName(), g.GetSpec().GetAllowMessaging()
@@ -60,8 +61,8 @@ func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// holdGroupOwner adds the owner of the messaging group that g is joining to txn, so that txn fails
-// if the owner concurrently withdraws its consent.
+// holdGroupOwner handles an app g that is joining a messaging group. It adds the record of the app
+// that owns the group to txn, so that txn fails if the owner concurrently withdraws its consent.
 func holdGroupOwner(st *catalog.State, g *argonv1.App, txn *catalog.Txn) {
 	if owner, ok := ops.ByName(&st.Apps, joinedGroup(st, g)); ok {
 		txn.Put(proto.CloneOf(owner))

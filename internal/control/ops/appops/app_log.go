@@ -99,8 +99,8 @@ func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Mac
 	return copies, nil
 }
 
-// instanceLogRequest returns the request for one instance's log, with that instance's own start
-// time.
+// instanceLogRequest returns the request for one instance's log. If req has a start time for that
+// instance in InstanceSince, the log is read from that time.
 func instanceLogRequest(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAppLogRequest {
 	one := proto.CloneOf(req)
 	if since := one.GetInstanceSince()[m.GetInstanceOf().GetNumber()]; since != nil {
@@ -125,8 +125,8 @@ func (n logUnavailableError) response(m *argonv1.Machine) *argonv1.ReadAppLogRes
 	return &argonv1.ReadAppLogResponse{Instance: m.GetInstanceOf().GetNumber(), Missing: string(n)}
 }
 
-// readInstanceLog reads an instance's log from the server at. It returns a logUnavailableError if
-// that server cannot provide the log.
+// readInstanceLog reads an instance's log from the server with the given ID. It returns a
+// logUnavailableError if that server cannot provide the log.
 func readInstanceLog(ctx context.Context, p *ops.Parts, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
 	st := p.View.State()
 	switch {

@@ -55,7 +55,8 @@ func checkVolumeChanges(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec
 	return nil
 }
 
-// checkVolumeChange checks one existing volume v, whose entry in the spec changes from old to want.
+// checkVolumeChange returns an error if a change to an app's spec cannot be applied to the existing
+// volume v. The old and want arguments are the volume's current and requested entries in the spec.
 func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.AppVolume) error {
 	is, size := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, want.GetSizeBytes()
 	fileSystem := want.GetFileSystem()

@@ -16,7 +16,8 @@ func appLosses(ctx context.Context, p *ops.Parts, st *catalog.State, g *argonv1.
 	}
 	ctx, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
-	// An unresponsive store may hold keys, but must not prevent the app's removal.
+	// If the app etcd does not respond, assume that the app has keys. The failure must not prevent
+	// the app's removal.
 	if has, err := p.HasKeys(ctx, g.GetMeta().GetId()); has || err != nil {
 		losses = append(losses, "the keys and queues of app "+g.GetMeta().GetName())
 	}

@@ -38,7 +38,7 @@ const (
 type Cluster struct {
 	Parts *ops.Parts
 	// Backups holds the IDs of the confined servers that are receiving a copy of the catalog. All
-	// operations of a server must share it.
+	// Cluster values on one server must share the same map.
 	Backups *sync.Map
 }
 
@@ -136,8 +136,8 @@ func (s Cluster) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1
 	return s.Parts.Members.Admit(ctx, req)
 }
 
-// RenewCertificate renews the calling server's certificate. A caller that is not a server is
-// rejected, and that is not reported as an internal error.
+// RenewCertificate renews the calling server's certificate. If the caller is not a server, it
+// returns an ordinary rejection rather than an internal error.
 func (s Cluster) RenewCertificate(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
 	return s.Parts.Members.Renew(ctx, req)
 }

@@ -17,8 +17,8 @@ const MaxFollowStreams = 16
 // Catalog streams the catalog to servers that do not vote.
 type Catalog struct {
 	Parts *ops.Parts
-	// Followers counts the FollowCatalog streams of each confined server. All operations of a
-	// server must share it.
+	// Followers counts the FollowCatalog streams of each confined server. All Catalog values on one
+	// server must share the same counter.
 	Followers *peerlimit.Counter
 }
 

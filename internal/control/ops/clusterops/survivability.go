@@ -44,22 +44,24 @@ func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.S
 	return t.lowest
 }
 
-// tolerance tracks the tightest limit seen so far, and the zones whose failure is not tolerated.
+// tolerance tracks the lowest number of tolerable server failures that has been found so far, and
+// the zones whose failure the cluster would not survive.
 type tolerance struct {
 	st     *catalog.State
 	lowest *argonv1.Survivability
 	zones  map[string]bool
 }
 
-// lower records a limit unless an earlier one is at least as tight.
+// lower records that the cluster tolerates only the given number of server failures, and why. It
+// does nothing if an equal or lower number has already been recorded.
 func (t *tolerance) lower(servers int, limit argonv1.SurvivabilityLimit, format string, args ...any) {
 	if n := uint32(max(0, servers)); t.lowest == nil || n < t.lowest.GetServers() {
 		t.lowest = &argonv1.Survivability{Servers: n, Limit: limit, Detail: fmt.Sprintf(format, args...)}
 	}
 }
 
-// require returns how many of the given servers are up. It also records each zone whose failure
-// would leave fewer than need of them up.
+// require returns how many of the given servers are up. The need argument is how many of them must
+// stay up. require also records each zone whose failure would leave fewer than that.
 func (t *tolerance) require(serverIDs []string, need int) (up int) {
 	slices.Sort(serverIDs)
 	serverIDs = slices.DeleteFunc(slices.Compact(serverIDs), func(id string) bool { return !placement.Alive(t.st, id) })
@@ -114,8 +116,8 @@ func (t *tolerance) addImage(i *argonv1.Image) {
 	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "image %s is on %s", i.GetMeta().GetName(), english.Plural(up, "server", ""))
 }
 
-// outerZone returns a server's outermost zone, or "none" if it has no zone, as zones are named in
-// argonv1.SpareCapacity.
+// outerZone returns a server's outermost zone, or "none" if it has no zone. These names match the
+// zone names in argonv1.SpareCapacity.
 func outerZone(s *argonv1.Server) string {
 	zone, _, _ := strings.Cut(s.GetZone(), "/")
 	return cmp.Or(zone, "none")

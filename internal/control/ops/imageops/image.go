@@ -112,8 +112,8 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 }
 
 // RecordImage creates the catalog record for a staged image. On failure it discards the staged
-// data, unless the outcome of the commit is unknown: a record without data would be worse than data
-// without a record, which the agent deletes at startup.
+// data. It keeps the data if the outcome of the commit is unknown, because a record without data
+// would be worse than data without a record. The agent deletes such orphaned data at startup.
 func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.ImportImageRequest_Header, staged *image.Staged) error {
 	if err := ctx.Err(); err != nil {
 		return errors.Join(err, staged.Discard())

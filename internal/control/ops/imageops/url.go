@@ -11,7 +11,7 @@ import (
 )
 
 // EnsureURL returns the name of the image that came from url, and imports the image if there is
-// none. It reports the progress of an import to progress.
+// none. During an import, it calls the progress function with updates.
 func (s Images) EnsureURL(ctx context.Context, url string, progress func(*argonv1.ImportImageResponse) error) (name string, imported bool, err error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

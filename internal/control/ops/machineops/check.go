@@ -71,8 +71,8 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 	return nil
 }
 
-// CheckPortsFree returns an error if another machine or Argon itself uses one of the ports.
-// Published ports are the same on every server.
+// CheckPortsFree returns an error if another machine or Argon itself uses one of the ports. The
+// check is cluster-wide, because a published port is opened on every server.
 func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.PublishedPort) error {
 	is := ops.Resource{Kind: "machine", Name: machine}
 	for _, p := range ports {

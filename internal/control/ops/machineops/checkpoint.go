@@ -77,7 +77,8 @@ func (s Machines) requestCheckpoint(ctx context.Context, machine, name string, p
 		if c, memory, err = machines.NewCheckpoint(st, m, name, purpose, ids, s.Parts.Now()); err != nil {
 			return ops.Errorf(ops.ReasonNoCapacity, "create a checkpoint of %s: %w", ops.Resource{Kind: "machine", Name: machine}, err)
 		}
-		// Put the machine as well, so that concurrent requests conflict.
+		// Write the machine's record as well, so that concurrent checkpoint requests for the
+		// machine conflict.
 		m = proto.CloneOf(m)
 		if purpose == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 			m.Run.Desired = suspended
@@ -120,8 +121,8 @@ func stateWord(m *argonv1.Machine) string {
 	return record.FormatEnum(m.GetStatus().GetState())
 }
 
-// awaitCheckpoint waits until the checkpoint is ready and the additional condition, also, holds. It
-// returns an error if the checkpoint fails or is removed.
+// awaitCheckpoint waits until the checkpoint is ready and the callback returns true. It returns an
+// error if the checkpoint fails or is removed.
 func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, also func(*catalog.State) bool) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -167,7 +168,8 @@ func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachin
 	return &argonv1.SuspendMachineResponse{Machine: apiview.Machine(st, m)}, nil
 }
 
-// ResumeMachine resumes a machine. It returns once the checkpoint to resume from is recorded.
+// ResumeMachine resumes a machine from a checkpoint. It returns once the request is recorded in the
+// catalog.
 func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
 	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
 		server, err := targetServer(st, req.GetServer())
@@ -253,7 +255,8 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 	}
 	restoreCheckpointSpec(m, c)
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
-	// Put the checkpoint so that a concurrent removal conflicts.
+	// Write the checkpoint's record, so that a concurrent removal of the checkpoint conflicts with
+	// this transaction.
 	txn.Put(proto.CloneOf(c))
 	return nil
 }
@@ -311,8 +314,8 @@ func (s Machines) CloneMachine(ctx context.Context, req *argonv1.CloneMachineReq
 	return &argonv1.CloneMachineResponse{Machine: apiview.Machine(st, clone), Notes: cloneNotes(req, clone)}, nil
 }
 
-// cloneNotes returns warnings about the state that a clone resumed from a checkpoint shares with
-// its source.
+// cloneNotes returns warnings for a clone that resumes from a checkpoint. They describe the state
+// that the clone shares with its source machine.
 func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []string {
 	random := "the clone's kernel reseeds its random number generator if it supports vmgenid, but running programs may share random state with the source: do not generate keys until the clone has rebooted"
 	if clone.GetRun().GetGenerationId() == "" {

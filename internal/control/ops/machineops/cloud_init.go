@@ -43,8 +43,8 @@ func nextCloudInit(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 		return nil, nil
 	}
 	next = proto.CloneOf(next)
-	// Ignore the caller's revision and content ID. The catalog decides which content is stored
-	// separately.
+	// Ignore the revision and content ID that the caller sent. The content ID refers to content
+	// that is stored outside the record, and the catalog decides when to store it that way.
 	next.Revision, next.ContentId = old.GetRevision(), ""
 	was, err := catalog.StripCloudInit(old)
 	if err != nil {

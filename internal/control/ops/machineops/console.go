@@ -87,8 +87,8 @@ func skipShownHistory(console io.ReadWriteCloser, shown []byte) io.ReadWriteClos
 	return &resumedConsole{ReadWriteCloser: console, shown: shown}
 }
 
-// resumedConsole drops output that was already shown from the first read, which contains the
-// history.
+// resumedConsole wraps a console for a client that reconnects. The first read returns the console's
+// history, so resumedConsole removes the part of that read that the client has already seen.
 type resumedConsole struct {
 	io.ReadWriteCloser
 	shown, rest []byte

@@ -32,9 +32,9 @@ func (s Machines) CreateMachine(ctx context.Context, req *argonv1.CreateMachineR
 	return s.createMachine(ctx, req, false)
 }
 
-// createMachine implements CreateMachine. If owns is true, the machine becomes the owner of the
-// existing volumes in the request, which were created for it, and they are removed together with
-// the machine.
+// createMachine implements CreateMachine. The owns flag means that the existing volumes in the
+// request were created for this machine. The machine then becomes their owner, and they are removed
+// together with it.
 func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineRequest, owns bool) (*argonv1.CreateMachineResponse, error) {
 	if err := applyImageDefaults(ctx, s.Parts, m); err != nil {
 		return nil, err
@@ -64,8 +64,8 @@ func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineReq
 	return res, nil
 }
 
-// planMachine adds a new machine and its boot disk to txn. disk is nil if the machine uses only
-// existing volumes. See createMachine for owns.
+// planMachine adds a new machine and its boot disk to txn. The returned disk is nil if the machine
+// uses only existing volumes. The owns flag has the same meaning as in createMachine.
 func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
 	name := req.GetName()
 	if _, ok := ops.ByName(&st.Machines, name); ok {
@@ -132,16 +132,16 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 		}
 	}
 	if len(req.GetSpec().GetPorts()) > 0 {
-		// Published ports are unique across machines. Writing the oldest server's record makes
-		// concurrent transactions that publish ports conflict.
+		// Published ports must be unique across machines. Every transaction that publishes ports
+		// writes the same record, that of the oldest server, so that two concurrent ones conflict.
 		txn.Put(proto.CloneOf(ops.OldestServer(st)))
 	}
 	txn.Create(m)
 	return m, disk, nil
 }
 
-// claimVolume claims the named volume for a new machine and returns its ID. See createMachine for
-// owns.
+// claimVolume claims the named volume for a new machine and returns its ID. If the owns flag is
+// set, the machine becomes the volume's owner, as described for createMachine.
 func claimVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume string, owns bool) (id string, err error) {
 	v, ok := ops.ByName(&st.Volumes, volume)
 	if !ok {
@@ -252,7 +252,7 @@ func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineReque
 	return &argonv1.StopMachineResponse{Machine: view}, nil
 }
 
-// updateMachine changes a machine's record and returns the updated view.
+// updateMachine changes a machine's record and returns the updated machine as the API presents it.
 func (s Machines) updateMachine(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Machine) error) (*argonv1.MachineView, error) {
 	return s.updateMachineTxn(ctx, req, func(st *catalog.State, _ *catalog.Txn, m *argonv1.Machine) error { return change(st, m) })
 }

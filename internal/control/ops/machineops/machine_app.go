@@ -67,8 +67,8 @@ func claimOrCreateVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *a
 	return made.GetMeta().GetId(), err
 }
 
-// checkMachineApp validates the configuration of a machine's app. It guards txn against concurrent
-// removal of the app's secrets.
+// checkMachineApp validates the configuration of the app that a machine runs. It also makes txn
+// conflict with a concurrent removal of the app's secrets.
 func checkMachineApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volumes []*argonv1.AppVolume) error {
 	c, is := m.GetSpec().GetContainer(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	only := &argonv1.Container{

@@ -29,7 +29,8 @@ func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
 	return m, rejectInstance(m)
 }
 
-// RejectMachineSettings rejects the fields of a MachineSpec that a container cannot honour.
+// RejectMachineSettings returns an error if an app sets MachineSpec fields that a container cannot
+// support.
 func RejectMachineSettings(_ *catalog.State, g *argonv1.App) error {
 	spec, is := g.GetSpec().GetTemplate(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if len(spec.GetVolumeIds()) > 0 || len(spec.GetContainer().GetMounts()) > 0 {

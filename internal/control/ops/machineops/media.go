@@ -33,8 +33,8 @@ func addStateVolumes(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argon
 		if mediumOf(st, m, medium) != nil {
 			continue
 		}
-		// The volume holds the encryption keys for the first disk, so it gets the same replica
-		// count and storage constraints as that disk.
+		// This firmware or TPM state volume holds the encryption keys for the machine's first disk,
+		// so it gets the same replica count and storage constraints as that disk.
 		want := volumeops.CreateOptions{Name: mediumName(st, m, record.FormatEnum(medium)), Size: ops.MiB, Replicas: first.GetDesiredReplicas(), Storage: first.GetStorage(), Medium: medium}
 		if err := addMedium(p, st, txn, m, want); err != nil {
 			return err
@@ -56,9 +56,9 @@ func addMedium(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mac
 	return nil
 }
 
-// mediumName returns a volume name of the form MACHINE-WHAT. It adds a random suffix if the name is
-// taken, which happens if a renamed or removed machine left such a volume, or the guest has not yet
-// released its previous CD.
+// mediumName returns a name for a machine's CD, floppy, firmware or TPM volume, in the form
+// MACHINE-KIND. It adds a random suffix if the name is taken. That happens if a renamed or removed
+// machine left such a volume behind, or if the guest has not yet released its previous CD.
 func mediumName(st *catalog.State, m *argonv1.Machine, what string) string {
 	name := strings.TrimRight(fmt.Sprintf("%.40s-%.15s", m.GetMeta().GetName(), what), "-")
 	if _, taken := ops.ByName(&st.Volumes, name); taken {
@@ -67,8 +67,8 @@ func mediumName(st *catalog.State, m *argonv1.Machine, what string) string {
 	return name
 }
 
-// mediumOf returns the machine's volume of the given medium, or nil if there is none or it is being
-// detached.
+// mediumOf returns the machine's volume of the given kind, such as its CD. It returns nil if there
+// is no such volume or the volume is being detached.
 func mediumOf(st *catalog.State, m *argonv1.Machine, is argonv1.Medium) *argonv1.Volume {
 	for _, id := range record.DesiredDisks(m) {
 		if v := st.Volumes.Get(id); v.GetMedium() == is {

@@ -85,7 +85,7 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 }
 
 // checkResize returns an error if a running machine would grow beyond the free capacity of its
-// server, or during a migration.
+// server, or would grow while it is migrating.
 func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 	at, about := m.GetAssignment().GetServerId(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	hadCPUs, hadMemory := record.Resized(old)
@@ -251,7 +251,7 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 		}
 		m.Spec.VolumeIds = slices.Insert(slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1), 0, v.GetMeta().GetId())
 	}
-	// A medium that this transaction inserts has no record yet.
+	// A CD or floppy volume that this transaction creates is not in the catalog yet, so skip it.
 	known := slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return !st.Volumes.Has(id) })
 	n, places := len(onlyDisks(st, known))+len(req.GetCreateDisks()), hardware.MaxDisks(m.GetSpec().GetModel())
 	switch {
@@ -268,7 +268,8 @@ func changesDisks(req *argonv1.SetMachineRequest) bool {
 	return len(req.GetAttach())+len(req.GetDetach())+len(req.GetCreateDisks()) > 0
 }
 
-// createDisks adds empty volumes to txn and attaches them to m, which does not own them.
+// createDisks adds new, empty volumes to txn and attaches them to m. The machine does not own these
+// volumes, so they are kept when it is removed.
 func createDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, disks []*argonv1.NewDisk) error {
 	if limit := hardware.MaxDisks(m.GetSpec().GetModel()); len(disks) > limit {
 		return ops.Invalidf("machine %s: too many new disks: %d (limit %d)", m.GetMeta().GetName(), len(disks), limit)

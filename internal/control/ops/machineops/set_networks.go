@@ -87,7 +87,8 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	return cmp.Or(networkops.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()), networkops.JoinNetworks(st, m), networkops.CheckPortsRoutable(st, m), networkops.CheckFloatingIPsRoutable(st, m))
 }
 
-// hotplugNetworks assigns each changed interface a MAC address that the guest does not have yet.
+// hotplugNetworks assigns each changed interface a MAC address that none of the guest's current
+// NICs has, so that the interface is hot-plugged as a new NIC.
 func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
 	is := ops.Resource{Kind: "machine", Name: name}

@@ -131,13 +131,13 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	return hardware.Check(s.GetModel())
 }
 
-// unmaskableFields maps each spec field that an update mask cannot change to the request fields or
-// method to use instead, for the error message.
+// unmaskableFields lists the spec fields that cannot be changed through an update mask. Each value
+// names the request fields or the method to use instead, and appears in the error message.
 var unmaskableFields = map[string]string{
 	"volume_ids": "attach, detach and boot", "ports": "publish and unpublish", "cloud_init": "SetCloudInit",
 }
 
-// setSpec copies the fields that mask selects from the new spec, to, into s. A nil mask selects all
+// setSpec updates s with the fields of the new spec that mask selects. A nil mask selects all
 // populated fields of the new spec.
 func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMask) error {
 	paths := mask.GetPaths()

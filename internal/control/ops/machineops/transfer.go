@@ -127,7 +127,8 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 	return given, nil
 }
 
-// inheritNICs gives a machine the NICs of its source machine, unless the request specifies its own.
+// inheritNICs gives an imported machine the NICs that it had on its source system, unless the
+// request specifies NICs.
 func inheritNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Received) {
 	if n := max(len(g.MACs), int(imageops.MachineHints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
 		s.Networks = networkops.DefaultInterfaces(st, min(n, networkops.MaxNetworks))
@@ -275,7 +276,7 @@ func copying(report func(image.Progress)) func(image.Progress) {
 	return func(x image.Progress) { report(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
 }
 
-// withAttached runs do while a volume is attached on this server. The context passed to do is
+// withAttached attaches a volume on this server and runs the callback. The callback's context is
 // canceled if the attachment ends.
 func withAttached(ctx context.Context, p *ops.Parts, volume string, do func(ctx context.Context, uri string) error) error {
 	st, err := p.CurrentState(ctx)

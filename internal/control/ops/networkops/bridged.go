@@ -160,9 +160,9 @@ func checkPeer(is ops.Resource, lan *argonv1.Bridged) error {
 	return nil
 }
 
-// checkFreeInBridged returns an error if an address that is requested for a resource other than a
-// machine, such as a floating IP, belongs to a machine in the bridged network or could be assigned
-// to one.
+// checkFreeInBridged checks an address that is requested for a resource other than a machine, such
+// as a floating IP. It returns an error if the address belongs to a machine in the bridged network,
+// or could be assigned to one.
 func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, a netip.Addr) error {
 	if r := record.Range(n); r.Contains(a) {
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
@@ -180,8 +180,8 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 	return checkOnLink(st, is, a)
 }
 
-// checkOnLink rejects an address that no server would answer for, because no server has an address
-// in its subnet.
+// checkOnLink returns an error if an address is outside the subnets of all servers, because no
+// server would then answer for it on the local network.
 func checkOnLink(st *catalog.State, is ops.Resource, a netip.Addr) error {
 	known := false
 	for s := range st.Servers.Values() {
@@ -202,9 +202,9 @@ func checkOnLink(st *catalog.State, is ops.Resource, a netip.Addr) error {
 	return nil
 }
 
-// checkAddress rejects an address that a machine cannot have in a network. In a bridged network the
-// operator decides which addresses are free, except for those of servers, floating IPs and the
-// gateway.
+// checkAddress returns an error if an address cannot be assigned to a machine in the network. In a
+// bridged network the operator is responsible for choosing a free address, so the only conflicts
+// detected are with servers, floating IPs and the gateway.
 func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip.Addr) error {
 	lan := n.GetSpec().GetBridged()
 	if lan == nil {
@@ -251,7 +251,8 @@ func describeBridges(st *catalog.State) string {
 	return "available devices: " + strings.Join(names, ", ")
 }
 
-// CheckPortsRoutable refuses to publish ports of a machine whose address the servers do not know.
+// CheckPortsRoutable returns an error if a machine has published ports but the servers do not know
+// its IP address, and so cannot forward to it.
 func CheckPortsRoutable(st *catalog.State, m *argonv1.Machine) error {
 	if len(m.GetSpec().GetPorts()) == 0 || len(m.GetSpec().GetNetworks()) == 0 {
 		return nil

@@ -16,8 +16,8 @@ import (
 
 // This file implements changes to networks that are in use.
 
-// changeable lists the network fields that machines and servers can pick up after creation.
-// Changing any other field requires a new network.
+// changeable lists the network fields that can be changed after the network is created. Changing
+// any other field requires a new network.
 var changeable = []string{"bridged.range", "bridged.gateway", "bridged.bgp_peer"}
 
 // SetNetwork updates a network. It returns once the change is recorded, and servers then apply it.

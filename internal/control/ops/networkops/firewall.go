@@ -30,8 +30,8 @@ func (s Firewall) CreateFirewallRule(ctx context.Context, req *argonv1.CreateFir
 	view, err := s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) (*argonv1.FirewallRule, error) {
 		r, err := planRule(st, req)
 		if err == nil {
-			// Write the oldest server's record, so that this transaction conflicts with a server
-			// that is joining; see planNetwork.
+			// Write the oldest server's record, so that this transaction conflicts with a
+			// concurrent one that adds a server to the cluster; see planNetwork.
 			txn.Create(r).Put(proto.CloneOf(ops.OldestServer(st)))
 		}
 		return r, err
@@ -63,13 +63,14 @@ func (s Firewall) SetFirewallRule(ctx context.Context, req *argonv1.SetFirewallR
 	return &argonv1.SetFirewallRuleResponse{Rule: view}, nil
 }
 
-// write commits the rule that plan produces and returns its view.
+// write calls plan to build a firewall rule, commits the rule, and returns it as the API presents
+// it.
 func (s Firewall) write(ctx context.Context, name string, plan func(*catalog.State, *catalog.Txn) (*argonv1.FirewallRule, error)) (*argonv1.FirewallRuleView, error) {
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		r, err := plan(st, txn)
 		if err == nil && !txn.Empty() {
-			// Writing the network's record serializes this with another rule that takes the same
-			// priority, and with the network's removal.
+			// Write the network's record, so that this transaction conflicts with a concurrent one
+			// that gives another rule the same priority or removes the network.
 			txn.Put(proto.CloneOf(st.Networks.Get(r.GetSpec().GetNetworkId())))
 		}
 		return err
@@ -213,7 +214,8 @@ func overlayContaining(st *catalog.State, p netip.Prefix) *argonv1.Network {
 	return nil
 }
 
-// formatPeers formats one side of a rule in CLI syntax. A removed machine has no name.
+// formatPeers formats a firewall rule's sources or destinations in CLI syntax. A machine that has
+// been removed appears without a name.
 func formatPeers(st *catalog.State, side []*argonv1.FirewallPeer) (list []string) {
 	for _, p := range side {
 		switch id := p.GetMachineId(); {

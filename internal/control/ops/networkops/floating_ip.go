@@ -26,8 +26,8 @@ type FloatingIPs struct {
 	Parts *ops.Parts
 }
 
-// CreateFloatingIP creates a floating IP. It returns once the IP is recorded, and the machine's
-// server then answers for it.
+// CreateFloatingIP creates a floating IP and returns once it is recorded. The server that runs the
+// target machine then starts accepting traffic for the address.
 func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFloatingIPRequest) (*argonv1.CreateFloatingIPResponse, error) {
 	if err := ops.CheckName("floating-ip", req.GetName()); err != nil {
 		return nil, err
@@ -37,9 +37,9 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 		if err != nil {
 			return nil, err
 		}
-		// Writing m makes this transaction conflict with changes to the target machine; see
-		// planTarget. Writing the oldest server's record makes it conflict with the creation of a
-		// network whose subnet contains the address.
+		// Write the target machine's record, so that this transaction conflicts with concurrent
+		// changes to that machine; see planTarget. Write the oldest server's record, so that it
+		// also conflicts with the creation of a network whose subnet contains the address.
 		txn.Create(a).Put(m).Put(proto.CloneOf(ops.OldestServer(st)))
 		return a, nil
 	})
@@ -49,7 +49,7 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 	return &argonv1.CreateFloatingIPResponse{FloatingIp: view}, nil
 }
 
-// change commits the floating IP that plan produces and returns its view.
+// change calls plan to build a floating IP, commits it, and returns it as the API presents it.
 func (s FloatingIPs) change(ctx context.Context, plan func(*ops.Parts, *catalog.State, *catalog.Txn) (*argonv1.FloatingIP, error)) (*argonv1.FloatingIPView, error) {
 	var a *argonv1.FloatingIP
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
@@ -93,8 +93,8 @@ func planFloatingIP(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*a
 	return a, m, err
 }
 
-// freeIPs validates the requested addresses, none of which may be known to be in use. They must be
-// one IPv4 address, one IPv6 address, or one of each.
+// freeIPs validates the requested addresses, and rejects any that is known to be in use. The
+// request must have one IPv4 address, one IPv6 address, or one of each.
 func freeIPs(st *catalog.State, n *argonv1.Network, is ops.Resource, asked []string) (free []string, err error) {
 	kinds := map[bool]bool{}
 	for _, text := range asked {
@@ -123,9 +123,9 @@ func freeIP(st *catalog.State, n *argonv1.Network, is ops.Resource, asked string
 	return ip, checkFreeInBridged(st, n, is, ip)
 }
 
-// planTarget assigns a floating IP to a machine. The caller must put the returned machine in the
-// transaction, so that it conflicts with the machine's removal and with the assignment of another
-// floating IP.
+// planTarget assigns a floating IP to a machine. The caller must write the returned machine record
+// in its transaction. The transaction then conflicts with a concurrent removal of the machine, or a
+// concurrent assignment of another floating IP to it.
 func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.FloatingIPTarget) (*argonv1.Machine, error) {
 	is := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
 	to := proto.CloneOf(asked)
@@ -278,7 +278,8 @@ func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloating
 	return &argonv1.SetFloatingIPResponse{FloatingIp: view}, nil
 }
 
-// RemoveFloatingIP deletes a floating IP. Its server then stops answering for it.
+// RemoveFloatingIP deletes a floating IP. The server that was accepting traffic for the address
+// then stops doing so.
 func (s FloatingIPs) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFloatingIPRequest) (*argonv1.RemoveFloatingIPResponse, error) {
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		a, ok := ops.ByName(&st.FloatingIPs, req.GetName())

@@ -76,8 +76,8 @@ func CheckMACsFree(st *catalog.State, machine string, list []*argonv1.NetworkInt
 	return nil
 }
 
-// ClearDuplicateMACs clears the MAC addresses that existing machines already have, such as the
-// source of a copy, and returns a warning for each.
+// ClearDuplicateMACs clears each MAC address in list that an existing machine already uses, and
+// returns a warning for each. Duplicates arise, for example, when a machine is a copy of another.
 func ClearDuplicateMACs(st *catalog.State, list []*argonv1.NetworkInterface) (warnings []string) {
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {

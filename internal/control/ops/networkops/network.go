@@ -38,8 +38,9 @@ func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkR
 		if n, err = planNetwork(st, req); err != nil {
 			return err
 		}
-		// Rewriting the server record makes concurrent calls with overlapping subnets conflict. See
-		// planMachine.
+		// Every call writes the same record, that of the oldest server, so that two concurrent
+		// calls conflict and cannot create overlapping subnets. planMachine uses the same
+		// technique.
 		txn.Create(n).Put(proto.CloneOf(ops.OldestServer(st)))
 		return nil
 	})
@@ -57,8 +58,8 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 	if err := checkNewName(st, name); err != nil {
 		return nil, err
 	}
-	// A server without network support would run machines without their networks. That includes a
-	// lost server, which may come back, so check every member of the cluster.
+	// A server without network support would run machines without their networks. Check every
+	// member of the cluster, including servers that are down, because they may come back.
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		if !record.HasCapability(s, record.CapNetworks) {
 			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not reported support for networks: run the server as root and check its log, or remove the server if it is permanently lost", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
@@ -124,7 +125,8 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 }
 
 // ParseSubnets parses the subnets of one network: at most one per address family, with IPv4 first.
-// A machine's addresses have the same order, and published ports are forwarded to the first.
+// The order matters, because a machine's addresses are listed in the same order and published ports
+// are forwarded to its first address.
 func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err error) {
 	for _, text := range subnets {
 		p, err := ipam.ParseSubnet(text)
@@ -140,9 +142,9 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 	return list, nil
 }
 
-// takenSubnets returns the subnets of existing networks, the servers' addresses and the floating
-// IPs, with the owner of each. Traffic from a server to these addresses must not be routed into a
-// new network.
+// takenSubnets returns the address ranges that are already in use, with the owner of each: the
+// subnets of existing networks, the servers' addresses and the floating IPs. A new network must not
+// overlap them, or a server's traffic to these addresses would be routed into that network.
 func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	for n := range st.Networks.Values() {
 		for _, p := range record.Subnets(n) {

@@ -41,8 +41,9 @@ func WantError(t *testing.T, err error, code connect.Code, substring string) {
 	}
 }
 
-// Describe returns the text of an operation's or a client's error, followed by each remedy in the
-// form " [ACTION kind name argument]", without the empty fields.
+// Describe returns the text of an error from an operation or an API client, followed by each remedy
+// (suggested fix) that the error carries. A remedy has the form " [ACTION kind name argument]",
+// with empty fields omitted.
 func Describe(err error) string {
 	remedies := ops.RemediesOf(err)
 	if detail := client.DetailOf(err); detail != nil {
@@ -73,7 +74,8 @@ func PutVolume(st *catalog.State, name string, disks ...string) *argonv1.Volume 
 	return v
 }
 
-// SetDisks gives a server one 100 GiB disk (main, d1 and so on) for each given amount of free GiB.
+// SetDisks gives a server one 100 GiB disk for each value in free, which is that disk's free space
+// in GiB. The disks are named main, d1 and so on.
 func SetDisks(st *catalog.State, id string, free ...uint64) *argonv1.Server {
 	s, usage := st.Servers.Get(id), &argonv1.Usage{}
 	s.Capacity, s.Used = &argonv1.Resources{}, &argonv1.Resources{}

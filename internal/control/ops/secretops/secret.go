@@ -29,7 +29,8 @@ type Secrets struct {
 // the catalog includes all secrets.
 const MaxSecret = 64 << 10
 
-// SetSecret returns once the value is recorded and all apps that use the secret refer to it.
+// SetSecret stores a secret's value. It returns once the value is recorded and every app that uses
+// the secret refers to the new version.
 func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (*argonv1.SetSecretResponse, error) {
 	name, value := req.GetName(), req.GetValue()
 	if err := ops.CheckName("secret", name); err != nil {
@@ -218,8 +219,8 @@ func (s Secrets) FetchSecretKey(_ context.Context, req *argonv1.FetchSecretKeyRe
 
 // FetchSecretValue returns the value of a secret that the machine in the request uses.
 func (s Secrets) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretValueRequest) (*argonv1.FetchSecretValueResponse, error) {
-	// A request for a specific version can be answered from the cached view, so that containers can
-	// restart without quorum.
+	// A request for a specific version can be answered from this server's cached copy of the
+	// catalog, so that containers can restart without quorum.
 	st := s.Parts.View.State()
 	if req.GetVersion() == 0 || !usesSecret(st, req) {
 		var err error

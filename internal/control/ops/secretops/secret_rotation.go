@@ -38,10 +38,11 @@ func (s Secrets) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretK
 	return err
 }
 
-// beginRotation creates the next key unless a rotation is already in progress, and returns the ID
-// of the key that is being replaced. If was is not empty, a rotation starts only if was is the ID
-// of that key. If a pending key was lost together with the only server that had it, beginRotation
-// abandons it and creates another.
+// beginRotation generates the next secret encryption key, unless a rotation is already in progress,
+// and returns the ID of the key that is being replaced. The caller can pass the ID of the key that
+// it expects to replace; a rotation then starts only if that ID matches. If the next key of an
+// unfinished rotation was lost with the only server that had it, beginRotation abandons that key
+// and generates another.
 func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, err error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {

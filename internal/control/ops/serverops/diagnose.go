@@ -154,9 +154,9 @@ func (s Host) writeLog(ctx context.Context, w io.Writer) error {
 	})
 }
 
-// recordFiles returns the files that hold the cluster's records, one JSON object per line. It reads
-// this server's cached view rather than the store, because a stale view may be the fault under
-// investigation.
+// recordFiles returns the support bundle files that hold the cluster's records, one JSON object per
+// line. It reads this server's cached copy of the catalog rather than etcd, because a stale cache
+// may be the fault under investigation.
 func recordFiles(p *ops.Parts) []diagnosticFile {
 	st := p.View.State()
 	return []diagnosticFile{

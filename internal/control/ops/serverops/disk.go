@@ -44,8 +44,8 @@ func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*arg
 	return &argonv1.SetDiskResponse{Server: view}, nil
 }
 
-// stranded returns the volumes whose replicas would have to leave a disk but fit nowhere else. next
-// is the disk's server after the change.
+// stranded returns the volumes whose replicas would have to leave disk d but fit nowhere else. next
+// is the record of the disk's server with the requested change applied.
 func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) []string {
 	id, after := next.GetMeta().GetId(), st.Clone()
 	after.Servers.Put(id, next)

@@ -108,7 +108,8 @@ func attachDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *ar
 	return res, err
 }
 
-// previewAdoption returns what adopting a disk would do, or why the disk must not be attached.
+// previewAdoption describes which of a disk's existing replicas would be adopted, that is, recorded
+// in their volumes. It returns an error if the disk must not be attached.
 func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *argonv1.AddDiskResponse) (lines []*argonv1.Hint, err error) {
 	a := adoption{st: st, serverID: serverID, disk: disk.GetDisk(), parts: p}
 	if err := a.checkOwner(disk); err != nil {
@@ -128,7 +129,8 @@ func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *arg
 	return lines, nil
 }
 
-// adoptReplicas adopts each replica on an attached disk in a transaction of its own.
+// adoptReplicas records each replica found on an attached disk in its volume, using a separate
+// transaction for each.
 func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *argonv1.AddDiskResponse) (lines []*argonv1.Hint, err error) {
 	for _, found := range disk.GetReplicas() {
 		var line *argonv1.Hint
@@ -151,7 +153,8 @@ func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *arg
 	return lines, nil
 }
 
-// adoption plans the adoption of the replicas on one disk. It has no side effects.
+// adoption plans how the replicas found on a newly added disk are recorded in their volumes. It has
+// no side effects.
 type adoption struct {
 	st             *catalog.State
 	parts          *ops.Parts
@@ -182,7 +185,8 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 	return nil
 }
 
-// plan returns a line for the operator about one replica, and the records that its adoption changes.
+// plan decides how to adopt one replica found on the disk. It returns a one-line message for the
+// operator and the records that must change.
 func (a adoption) plan(found *argonv1.FoundReplica) (line *argonv1.Hint, changed []catalog.Record, err error) {
 	old := a.st.Volumes.Get(found.GetVolumeId())
 	if old == nil || old.GetRemoving() || !driver.Of(old).DataDisks {

@@ -166,7 +166,8 @@ func isLocal(volumes []string) string {
 	return describe.Names("volume", volumes) + " are local to it"
 }
 
-// replicaFits reports whether another server has, or could get, a replica of a volume.
+// replicaFits reports whether a live server that is not being drained already has a replica of the
+// volume, or could take a new one.
 func replicaFits(st *catalog.State, v *argonv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
 		if s := st.Servers.Get(r.GetServerId()); s != nil && s.GetDrain() == nil && !record.BeingRemoved(r) && placement.Alive(st, r.GetServerId()) {

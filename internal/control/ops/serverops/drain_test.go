@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-// A drain of server a completes only when a can be switched off, and is refused if waiting cannot help.
+// A drain completes only when the server can be switched off safely. The drain is refused if no
+// amount of waiting would make that possible.
 func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 	twoServers := func(st *catalog.State) { st.Servers.Delete("c"); opstest.Demote(st, "b") }
 	for name, c := range map[string]struct {

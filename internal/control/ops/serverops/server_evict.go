@@ -13,12 +13,13 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// evict prepares the forced removal of a confined server that is alive. A compromised server neither
-// stops nor drains, so evict revokes its certificate and waits for its lease to expire. Deleting the
-// record at once would start its workloads elsewhere while they may still run.
+// evict prepares the forced removal of a confined server that is still alive. The server may be
+// compromised and ignore requests to stop or drain, so evict revokes its certificate and waits for
+// its lease to expire. Deleting the server's record at once would start its workloads elsewhere
+// while they may still be running.
 //
-// Other servers are left unchanged. If ctx ends early, the certificate stays revoked, and the removal
-// can be repeated.
+// evict does nothing for any other kind of server. If ctx ends early, the certificate stays
+// revoked, and the removal can be repeated.
 func evict(ctx context.Context, p *ops.Parts, req *argonv1.RemoveServerRequest) error {
 	var id string
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {

@@ -44,7 +44,8 @@ func NewBundle(w io.Writer, dir string, now time.Time) *Bundle {
 	return &Bundle{gzip: z, tar: tar.NewWriter(z), dir: dir, now: now}
 }
 
-// Add adds a file. The caller must have redacted data.
+// Add adds a file to the bundle. The caller must already have removed sensitive information from
+// data.
 func (b *Bundle) Add(name string, data []byte) error {
 	err := b.tar.WriteHeader(&tar.Header{Name: path.Join(b.dir, name), Mode: 0o600, Size: int64(len(data)), ModTime: b.now})
 	if err != nil {

@@ -22,8 +22,8 @@ import (
 const (
 	// idleTimeout is how long a server may send nothing before it is skipped.
 	idleTimeout = 20 * time.Second
-	// maxServerBytes limits the diagnostics of one server. Each file is buffered in memory, and
-	// the server that sends it may be compromised.
+	// maxServerBytes limits the size of one server's diagnostics. A limit is needed because each
+	// file is buffered in memory, and the server that sends it may be compromised.
 	maxServerBytes = 256 * ops.MiB
 	// chunkSize is the largest amount of archive data in one response.
 	chunkSize = 256 << 10
@@ -140,9 +140,10 @@ func (c Collector) diagnostics(ctx context.Context, req *argonv1.DiagnoseRequest
 	}
 }
 
-// archivePath returns the path of a server's file in the archive. The records belong to the
-// cluster, and are accepted only from the server that was asked for them. The file name is
-// untrusted and cannot escape the directory.
+// archivePath returns the path in the archive for a file that a server sent. Files under records/
+// describe the whole cluster, and go at the top level only if the records flag says that this
+// server was asked for them. The file name is untrusted, so it is cleaned to keep it inside its
+// directory.
 func archivePath(server, file string, records bool) string {
 	file = strings.ReplaceAll(file, "\x00", "?") // tar cannot encode NUL
 	file = strings.TrimPrefix(path.Clean("/"+file), "/")

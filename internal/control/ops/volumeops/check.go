@@ -71,7 +71,7 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 	return CheckNotInternal(st, v, what)
 }
 
-// CheckNotInternal returns an error if the cluster manages the volume to hold a checkpoint's
+// CheckNotInternal returns an error if the volume is an internal one that stores a checkpoint's
 // memory.
 func CheckNotInternal(st *catalog.State, v *argonv1.Volume, what string) error {
 	if id := v.GetCheckpointId(); id != "" {
@@ -120,8 +120,8 @@ func DescribeOwner(m *argonv1.Machine) string {
 	return "machine " + m.GetMeta().GetName()
 }
 
-// replicaRank ranks the replicas of a volume on a server that has two of them. A replica with a
-// higher rank has more usable data.
+// replicaRank ranks a replica, to choose between two replicas of one volume on the same server. The
+// replica with the higher rank has more usable data.
 func replicaRank(s *argonv1.Server, r *argonv1.Replica) uint64 {
 	switch {
 	case r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(r) || record.OnBadDisk(s, r):

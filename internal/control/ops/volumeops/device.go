@@ -11,8 +11,8 @@ import (
 // importQueueDepth is the maximum number of in-flight requests of an import.
 const importQueueDepth = 8
 
-// deviceWriter writes the records of a stream to a volume. Records do not overlap, so several are
-// in flight at a time. It is not safe for concurrent use.
+// deviceWriter writes the data records of an exported volume stream to a volume. Records never
+// overlap, so it keeps several writes in flight at a time. It is not safe for concurrent use.
 type deviceWriter struct {
 	device volume.Device
 	slots  chan []byte // free buffers

@@ -284,7 +284,7 @@ func (e *exportProgress) report(phase string, done, total int64) {
 	}}})
 }
 
-// modifiedBetween reports whether a volume was written to between two snapshots. It asks another
+// modifiedBetween reports whether a volume's data changed between two snapshots. It asks another
 // server if this one does not have the data.
 func modifiedBetween(ctx context.Context, p *ops.Parts, volume, since, until string) (bool, error) {
 	m := &argonv1.ExportVolumeRequest{Volume: volume, Snapshot: until, Since: since, Format: formatStream}
@@ -322,7 +322,8 @@ func modifiedBetween(ctx context.Context, p *ops.Parts, volume, since, until str
 
 var errModified = errors.New("volume was modified")
 
-// changeDetector is a sink that aborts a walk at the first changed extent.
+// changeDetector receives the extents that differ between two snapshots, and aborts the comparison
+// at the first one.
 type changeDetector struct{}
 
 func (changeDetector) Data(int64, []byte) error { return errModified }

@@ -19,8 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// labelImporting marks a volume that is being imported. labelOrigin records which snapshot an
-// imported snapshot is a copy of.
+// labelImporting marks a volume that is being imported. labelOrigin, on an imported snapshot,
+// identifies the original snapshot that was exported.
 const (
 	labelImporting = "argon/importing"
 	labelOrigin    = "argon/origin"
@@ -364,7 +364,8 @@ func (i *importer) grow(ctx context.Context, v *argonv1.Volume, size uint64) err
 	return err
 }
 
-// checkUnmodified returns an error if the volume was written to after the snapshot base.
+// checkUnmodified returns an error if the volume has been modified since the given base snapshot
+// was taken.
 func (i *importer) checkUnmodified(ctx context.Context, base *argonv1.Snapshot) error {
 	name := i.header.GetName()
 	now, remove, err := TemporarySnapshot(ctx, i.Parts, i.freezer, name, "", "import")

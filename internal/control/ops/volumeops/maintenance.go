@@ -121,7 +121,7 @@ func (s Volumes) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeReques
 	return &argonv1.ScrubVolumeResponse{Volume: view, Number: number}, nil
 }
 
-// updateVolume changes a volume's record and returns the updated view.
+// updateVolume changes a volume's record and returns the updated volume as the API presents it.
 func (s Volumes) updateVolume(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (*argonv1.VolumeView, error) {
 	id, err := changeVolume(ctx, s.Parts, req, change)
 	if err != nil {

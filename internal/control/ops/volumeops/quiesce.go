@@ -63,8 +63,9 @@ type freeze struct {
 	Release func() (held bool)
 }
 
-// holdFreeze returns a freeze that lasts until hold returns. It runs hold, and then thaw, in a new
-// goroutine. hold must return when its context is done or the guest has been thawed.
+// holdFreeze runs the hold callback and then the thaw callback in a new goroutine. It returns a
+// freeze that lasts until the hold callback returns. That callback must return when its context is
+// done or the guest has been thawed.
 func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(context.Context), thaw func()) freeze {
 	ended := make(chan struct{})
 	var holding sync.WaitGroup
@@ -86,9 +87,9 @@ func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(contex
 	}}
 }
 
-// WithFrozen runs do with the machine's file systems frozen if its guest has an agent, and without
-// a freeze otherwise. err is the error from do. freezeErr, if non-nil, explains why the file
-// systems were not frozen for the whole call.
+// WithFrozen runs the callback with the machine's file systems frozen. If the machine has no guest
+// agent, the callback runs without a freeze. err is the callback's error. freezeErr, if non-nil,
+// explains why the file systems were not frozen for the whole call.
 func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Machine, do func() error) (freezeErr, err error) {
 	var f freeze
 	switch m.GetAssignment().GetServerId() {

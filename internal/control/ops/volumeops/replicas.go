@@ -30,7 +30,8 @@ func setReplicas(st *catalog.State, v *argonv1.Volume, replicas uint32) error {
 	return SetStorage(st, v, v.GetStorage())
 }
 
-// recordReplicas is setReplicas for a caller that checks the placement itself.
+// recordReplicas is like setReplicas, but does not check that the replicas can be placed. The
+// caller must check that.
 func recordReplicas(v *argonv1.Volume, replicas uint32) error {
 	if _, err := CheckReplicas(v.GetMeta().GetName(), replicas); err != nil || replicas == v.GetDesiredReplicas() {
 		return err
@@ -90,9 +91,9 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 	return nil
 }
 
-// SetAppReplicas applies the replica counts that differ between two specs of an app to its existing
-// volumes. Counts that the new spec leaves unset or unchanged are not applied, so an unrelated
-// update does not undo `argon volume set`.
+// SetAppReplicas updates the replica counts of an app's existing volumes when the app's spec
+// changes. It applies only the counts that the new spec sets to a different value, so that an
+// unrelated update does not undo `argon volume set`.
 func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
 	changed := Drafts{}
 	for _, want := range next.GetSpec().GetVolumes() {
@@ -113,7 +114,8 @@ func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App)
 	return nil
 }
 
-// appVolumesOf returns the existing volumes that an app's instances have for one entry of its spec.
+// appVolumesOf returns the volumes that have been created for an app's instances from one volume
+// entry in the app's spec.
 func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (found []*argonv1.Volume) {
 	last := cmp.Or(g.GetSpec().GetInstances(), 1)
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
@@ -127,7 +129,8 @@ func appVolumesOf(st *catalog.State, g *argonv1.App, entry *argonv1.AppVolume) (
 	return found
 }
 
-// setReplicas sets the replica count in the draft of each volume that has a different count.
+// setReplicas sets the replica count of the given volumes, and stores the modified records in d. It
+// skips volumes that already have that count.
 func (d Drafts) setReplicas(st *catalog.State, volumes []*argonv1.Volume, replicas uint32) error {
 	for _, v := range volumes {
 		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {

@@ -79,7 +79,8 @@ func checkSnapshotUsable(v *argonv1.Volume, s *argonv1.Snapshot) error {
 }
 
 // targetVolumes returns the named volume, or all volumes of the named machine. If txn is not nil,
-// the machine is added to it so that its disks cannot change before the commit.
+// the machine's record is added to txn, so that the machine's set of disks cannot change before the
+// commit.
 func targetVolumes(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*argonv1.Volume, error) {
 	if (volume == "") == (machine == "") {
 		return nil, ops.Invalidf("specify either a volume or a machine")
@@ -150,7 +151,8 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 }
 
 // requestSnapshots atomically records a pending snapshot for each volume in the request. It returns
-// the snapshot IDs by volume ID. The snapshots are temporary unless run is nil.
+// the snapshot IDs by volume ID. If the run argument is not nil, the snapshots are temporary and
+// belong to the daemon process that it identifies.
 func requestSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
 	ids := map[string]uint32{}
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -279,7 +281,8 @@ type volumeSnapshot struct {
 	volume *argonv1.Volume
 }
 
-// snapshotsOf adapts a paged iterator over volumes to one over their snapshots.
+// snapshotsOf converts a paginated iterator over volumes into a paginated iterator over their
+// snapshots.
 func snapshotsOf(volumes func(string) iter.Seq2[string, *argonv1.Volume]) func(string) iter.Seq2[string, volumeSnapshot] {
 	return func(from string) iter.Seq2[string, volumeSnapshot] {
 		first, _, _ := strings.Cut(from, "\x00")
@@ -395,7 +398,8 @@ func (d Drafts) of(v *argonv1.Volume) *argonv1.Volume {
 	return d[id]
 }
 
-// Flatten marks the volumes to copy the data that they need from their bases.
+// Flatten marks the volumes for flattening, so that each copies the data that it still reads from
+// its base.
 func (d Drafts) Flatten(volumes []*argonv1.Volume) {
 	for _, v := range volumes {
 		d.of(v).Base.Flattening = true

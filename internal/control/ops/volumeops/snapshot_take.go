@@ -22,11 +22,12 @@ type snapshotSet struct {
 }
 
 // takeSnapshots snapshots a volume, or all volumes of a machine with its file systems frozen if
-// possible. The snapshots are temporary unless run is nil.
+// possible. If the run argument is not nil, the snapshots are temporary and belong to the daemon
+// process that it identifies.
 //
-// A snapshot is first recorded as crash-consistent. It is marked as quiesced only once it is known
-// that the file systems stayed frozen until it was taken. If the call is interrupted, the record
-// therefore never overstates the snapshot's consistency.
+// A snapshot is first recorded as crash-consistent. It is marked as quiesced only after confirming
+// that the file systems stayed frozen until the snapshot was taken. The record therefore never
+// overstates the snapshot's consistency, even if the call is interrupted.
 func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (set snapshotSet, err error) {
 	take := func() (err error) {
 		if set.ids, err = requestSnapshots(ctx, p, req, run); err == nil {

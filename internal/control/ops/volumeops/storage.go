@@ -77,8 +77,9 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 	return requireCapability(v, driver.Of(v).DataDisks, "set placement constraints")
 }
 
-// planStorage changes a volume's placement constraints, and fails if the volume could not move to
-// satisfy them. The resulting changes to its descendants are added to others.
+// planStorage changes a volume's placement constraints, and fails if its replicas could not be
+// moved to satisfy them. The volumes derived from it, such as its clones, inherit the change, and
+// their modified records are added to the Drafts argument.
 func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, others Drafts) error {
 	was := v.GetStorage().GetServerLabels()
 	if err := SetStorage(st, v, want); err != nil {
@@ -119,10 +120,10 @@ func descendants(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume)
 	return found
 }
 
-// inheritStorage returns a descendant's placement constraints after the server labels that its
-// ancestor requires change from was to now. No label is removed, because it may have been set on
-// the descendant explicitly. If one of the descendant's own labels conflicts with a new label, the
-// result own holds the descendant's label as key=value.
+// inheritStorage returns the new placement constraints of a derived volume, such as a clone, when
+// its source volume's required server labels change. The two maps hold the source's old and new
+// labels. No label is removed, because it may have been set explicitly on the derived volume. If
+// such a label conflicts with a new label, the second result holds it as key=value.
 func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
 	next = &argonv1.Storage{ServerLabels: map[string]string{}}
 	proto.Merge(next, has)

@@ -16,9 +16,9 @@ import (
 // handler removes them. Each record holds the run ID of the daemon process that created it, so that
 // the controller can remove the record if that process crashes.
 
-// CurrentDaemonRun returns the value that identifies this daemon process in temporary records. It
-// waits until the server's lease carries this process's run ID. Before that, the controller would
-// treat the records as abandoned.
+// CurrentDaemonRun returns the value that identifies this daemon process as the owner of temporary
+// records, such as temporary snapshots. It waits until the server's lease carries this process's
+// run ID, because until then the controller would treat the records as abandoned.
 func CurrentDaemonRun(ctx context.Context, p *ops.Parts) (*argonv1.DaemonRun, error) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
@@ -73,9 +73,9 @@ func removeTemporarySnapshots(ctx context.Context, p *ops.Parts, ids map[string]
 	})
 }
 
-// WithSnapshotKept returns a copy of st in which a volume's snapshot is no longer temporary. If a
-// clone is planned from the returned state, its transaction rewrites the parent volume's record and
-// so makes the snapshot permanent.
+// WithSnapshotKept returns a copy of st in which the named snapshot of v is permanent instead of
+// temporary. Creating a clone rewrites the parent volume's record, so a clone that is planned from
+// the returned state also makes the snapshot permanent in the catalog.
 func WithSnapshotKept(st *catalog.State, v *argonv1.Volume, name string) *catalog.State {
 	v = proto.CloneOf(v)
 	s := snapshotOf(v, name)

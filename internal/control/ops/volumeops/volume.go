@@ -74,14 +74,14 @@ type CreateOptions struct {
 	Image            string
 	Parent, Snapshot string
 	labels           map[string]string
-	// trust is the operator's consent to mount the clone for containers. Untrusted is set if an
-	// import or a machine is about to write to the volume.
+	// trust records that the operator allows servers to mount the clone for containers. Untrusted
+	// is set if an import or a machine is about to write to the volume.
 	trust, Untrusted bool
 	protected        bool
 	// Flatten makes a clone copy its base in the background.
 	Flatten bool
-	// TemporaryFor identifies the daemon run that is importing data into the volume. It is nil for
-	// other volumes.
+	// TemporaryFor identifies the daemon process that is importing data into the volume. It is nil
+	// if the volume is not being imported.
 	TemporaryFor *argonv1.DaemonRun
 	// Machine is the ID of the owning machine. The volume is created and removed with it.
 	Machine string
@@ -98,7 +98,8 @@ func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOp
 	return planCreate(p, st, txn, store, want)
 }
 
-// planCreate is PlanCreate for the given store, which is nil if want names an unknown store.
+// planCreate is like PlanCreate, but takes the store's driver as an argument. The driver is nil if
+// the options name an unknown store.
 func planCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions) (*argonv1.Volume, error) {
 	if old, ok := ops.ByName(&st.Volumes, want.Name); ok {
 		if want.Machine != "" {
@@ -157,8 +158,8 @@ func planCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.
 	return v, placeVolume(p, st, txn, store, v, never)
 }
 
-// placeVolume has the store place a new volume. A clone's replicas start on servers that have its
-// snapshot and may move later.
+// placeVolume asks the store's driver to choose servers for a new volume. A clone's replicas start
+// on servers that have its base snapshot, and may move later.
 func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.Driver, v *argonv1.Volume, never []string) error {
 	choose := func() ([]string, error) {
 		want := placement.AdditionalReplicas(st, v, int(v.GetDesiredReplicas()))
@@ -210,8 +211,8 @@ func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (ne
 	return never, nil
 }
 
-// requireCapability returns an error if supported is false, meaning that the volume's store lacks a
-// capability. what names the operation for the error message.
+// requireCapability returns an error if the volume's store lacks a capability, as indicated by the
+// supported flag. The last argument names the attempted operation for the error message.
 func requireCapability(v *argonv1.Volume, supported bool, what string) error {
 	if !supported {
 		store := driver.For(v).Description()
@@ -220,7 +221,8 @@ func requireCapability(v *argonv1.Volume, supported bool, what string) error {
 	return nil
 }
 
-// NameConflict returns the error for an existing volume that has the name of a machine's new disk.
+// NameConflict returns the error to report when a machine's new disk would have the same name as
+// the existing volume v.
 func NameConflict(st *catalog.State, v *argonv1.Volume) error {
 	name := v.GetMeta().GetName()
 	detail := &argonv1.ErrorDetail{Reason: ops.ReasonExists, Kind: "volume", Name: name}
@@ -234,8 +236,8 @@ func NameConflict(st *catalog.State, v *argonv1.Volume) error {
 // cloneSource is the image or snapshot that a volume is cloned from.
 type cloneSource struct {
 	base *argonv1.Base
-	// what describes the source, and size is its size in bytes. Both are zero if there is no
-	// source.
+	// The what field describes the clone source in words, and size is the source's size in bytes.
+	// Both are zero if there is no source.
 	what string
 	size uint64
 }
@@ -286,7 +288,8 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 	return cloneSource{}, nil
 }
 
-// ReplicasSettled reports whether a volume's store has finished creating it, as far as it can now.
+// ReplicasSettled reports whether a new volume has no more replicas to wait for. Replicas on
+// servers that are down are not waited for.
 func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool { return driver.For(v).Created(st, v) }
 
 // MissingReplicaWarnings returns warnings about the replicas of a new volume that have not been
@@ -448,8 +451,8 @@ func (s Volumes) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 	}
 }
 
-// includeInView keeps a volume in this server's catalog view until release is called, even if the
-// volume is stored elsewhere.
+// includeInView keeps a volume's record in this server's cached copy of the catalog until release
+// is called, even if the volume is stored only on other servers.
 func includeInView(ctx context.Context, p *ops.Parts, name string) (release func(), err error) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
@@ -506,8 +509,9 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 	return res, nil
 }
 
-// findPromotable returns the replica to promote. It fails if the request does not accept data loss
-// or if promotion is unnecessary.
+// findPromotable returns the out-of-sync replica that the request wants to make the volume's
+// authoritative copy. It fails if the request does not accept data loss or if promotion is
+// unnecessary.
 func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1.Volume, *argonv1.Replica, error) {
 	name := req.GetVolume()
 	v, ok := ops.ByName(&st.Volumes, name)

@@ -22,8 +22,9 @@ func (s Volumes) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeReques
 	return &argonv1.TrustVolumeResponse{Volume: view}, nil
 }
 
-// planTrust marks v as trusted. It fails while a machine or a client has write access,
-// because the consent would then cover content that does not exist yet.
+// planTrust marks v as trusted, which records the operator's consent for servers to mount it for
+// containers. It fails while a machine or a client has write access, because the consent would then
+// cover content that has not been written yet.
 func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	is := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}
 	for _, m := range []*argonv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
@@ -41,8 +42,8 @@ func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	return nil
 }
 
-// initialTrust returns the trust state of a new volume. A clone of a snapshot inherits the state of
-// its parent volume.
+// initialTrust returns whether a new volume is trusted, that is, whether servers may mount it for
+// containers. A clone of a snapshot inherits the trust state of its parent volume.
 func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, error) {
 	parent, isClone := ops.ByName(&st.Volumes, want.Parent)
 	switch {
@@ -56,8 +57,9 @@ func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, e
 	return argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED, nil
 }
 
-// distrust marks a volume as untrusted before an import or a client writes to it. The caller must
-// have the volume connected, so that TrustVolume fails until the writer is done.
+// distrust marks a volume as untrusted before an import or a client writes to it, so that servers
+// do not mount it for containers. The caller must already have attached the volume with Connect,
+// which makes TrustVolume fail until the writer is done.
 func distrust(ctx context.Context, p *ops.Parts, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()

@@ -9,12 +9,13 @@ import (
 )
 
 const (
-	// MinWorth is the minimum worth of a move (see the package comment), as a fraction of a server.
-	// A move is made only if the source's utilization before the move exceeds the target's
-	// utilization after the move by more than MinWorth.
+	// MinWorth is the threshold for a move's worth, which is its gain divided by its size (see the
+	// package comment). It is expressed as a fraction of a server's capacity. A move is made only
+	// if the source's utilization before the move exceeds the target's utilization after the move
+	// by more than MinWorth.
 	MinWorth = 0.05
-	// localityWorth is the bonus added to a move's worth for running a machine on a server that has
-	// its volumes.
+	// localityWorth is the bonus added to a move's score (Move.Worth) if the move puts a machine on
+	// the same server as its volumes.
 	localityWorth = 0.1
 )
 
@@ -31,8 +32,9 @@ type Move struct {
 	// amount of data to copy.
 	Worth float64
 	Bytes uint64
-	// FixesRule is the placement rule that the move satisfies, regardless of its gain: "zones",
-	// "apart" or "together". It is empty for other moves.
+	// FixesRule names the placement rule whose violation the move fixes: "zones" (zone spread),
+	// "apart" (anti-affinity) or "together" (affinity). Such a move is made even if it does not
+	// improve the balance. FixesRule is empty for other moves.
 	FixesRule string
 }
 
@@ -48,10 +50,11 @@ func (m Move) better(than Move) bool {
 type Options struct {
 	// MaxMoves is the maximum number of moves to find.
 	MaxMoves int
-	// Limits applies to moves that start together, and includes moves in progress. If it is set,
-	// nothing is moved twice.
+	// Limits caps the number of concurrent moves, counting both new moves and those in progress. If
+	// it is set, the search moves each object at most once.
 	Limits
-	// Throttled lists the servers that must not receive anything now. See Pace.
+	// Throttled lists the servers that have exceeded the rebalancing rate limit and must not be the
+	// target of a move now. See Pace.
 	Throttled []string
 	// Stays returns a one-line reason why a machine cannot move now, or an empty string if it can.
 	// If Stays is nil, all machines can move.
@@ -68,9 +71,10 @@ func Find(l *placement.Ledger, o Options) []Move {
 	return moves[0]
 }
 
-// Forecast runs Find in rounds, each of which allows more workloads to move. Each round assumes
-// that the moves of the earlier rounds were made, so a move that only a later round allows cannot
-// displace a move of an earlier round. scores holds the score after each round.
+// Forecast runs Find once for each of the given Options, each of which allows more workloads to
+// move than the one before. Each round assumes that the moves of the earlier rounds were made, so a
+// later round cannot displace their moves. scores holds the cluster's imbalance (see Score) after
+// each round.
 func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move, scores []float64) {
 	b := newBalance(l, Options{})
 	for _, o := range rounds {
@@ -90,18 +94,20 @@ type balance struct {
 	// loads holds each server's load by index, assuming that all moves in progress have completed.
 	loads     []placement.Load
 	indexByID map[string]int
-	// recounted marks the servers that recount has processed.
+	// recounted marks the servers whose utilization has been recomputed from their currently
+	// assigned machines; see recount.
 	recounted []bool
 	// work and usage cache the results of workOf and usageOf.
 	work    map[string]float64
 	usage   map[string]*argonv1.WorkloadUsage
 	traffic *Traffic
-	// barred maps a source zone to the indexes of the servers that cannot accept a move from that
-	// zone now.
+	// barred caches, for each source zone, the indexes of the servers that cannot be the target of
+	// a move from that zone now.
 	barred map[string][]int
-	// planned holds the keys that are excluded from further moves: each object for which a move was
-	// found or, for an app instance, its app. It also holds the placement rules of migrating
-	// machines, whose new locations are not in the ledger yet.
+	// planned is the set of keys that are excluded from further moves. It holds the ID of each
+	// object for which a move was found; for an app instance, that is the app's ID. It also holds
+	// the affinity and anti-affinity keys of migrating machines, because the ledger does not
+	// reflect their new locations yet.
 	planned map[string]bool
 	// zones caches the result of openZones.
 	zones []string
@@ -210,8 +216,8 @@ func (b *balance) workOf(m *argonv1.Machine) float64 {
 	return b.work[id]
 }
 
-// ofMachine returns the share of a server that a machine uses. ofReplica does the same for a
-// replica.
+// ofMachine returns the fraction of each of a server's resources that a machine uses. ofReplica
+// does the same for a replica.
 func (b *balance) ofMachine(m *argonv1.Machine, serverID string) (s share) {
 	s[cpus], s[memory] = b.ledger.ShareOf(placement.NeedOf(m), serverID)
 	server := b.st.Servers.Get(serverID)
@@ -234,8 +240,9 @@ func bytesOf(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
 	return placement.CopyBytes(st, v)
 }
 
-// gain returns half the reduction in the sum of the squares of two servers' utilizations when
-// something moves between them. size is the fraction of a server that is moved.
+// gain returns how much a move between two servers improves the balance: half the reduction in the
+// sum of their squared utilizations. The second result is the size of the move, as a fraction of a
+// server's capacity.
 func gain(from, to, leaves, comes share) (gain, size float64) {
 	for k := range kinds {
 		gain += (from[k]*from[k] - (from[k]-leaves[k])*(from[k]-leaves[k]) + to[k]*to[k] - (to[k]+comes[k])*(to[k]+comes[k])) / 2
@@ -244,8 +251,9 @@ func gain(from, to, leaves, comes share) (gain, size float64) {
 	return gain, size
 }
 
-// upperBound returns a move's worth if the target had the lowest utilization of every resource. It
-// can be computed without choosing a target.
+// upperBound returns the highest score (Move.Worth) that a move could have, by assuming a target
+// with the lowest utilization of every resource. It can therefore be computed without choosing a
+// target.
 func (b *balance) upperBound(from, leaves share) float64 {
 	g, size := gain(from, b.lowest, leaves, leaves)
 	return g / max(size, 1e-9)

@@ -370,8 +370,9 @@ func (w testCluster) checkMachineRules(t *rapid.T, m Move) {
 	}
 }
 
-// zones counts the distinct zones of the servers in homes, after replacing the server from with the
-// server to. Only the first depth elements of each zone path are compared.
+// zones counts the distinct zones of the given servers as they would be after a move, that is, with
+// the move's source server replaced by its target. Only the first depth elements of each zone path
+// are compared.
 func (w testCluster) zones(homes []string, from, to string, depth int) int {
 	in := map[string]bool{}
 	for _, id := range homes {
@@ -414,8 +415,8 @@ func (w testCluster) violations() []uint64 {
 	return []uint64{zones, beside, parted}
 }
 
-// potential returns the value that every move must reduce unless it fixes a rule. See the package
-// comment.
+// potential returns the cost function that rebalancing minimizes. Every move must reduce it, unless
+// the move fixes a violated placement rule. See the package comment.
 func (w testCluster) potential() (sum float64) {
 	l := w.ledger()
 	b := newBalance(l, Options{})

@@ -14,8 +14,8 @@ import (
 
 // Limits caps the number of concurrent moves. Zero means unlimited.
 type Limits struct {
-	// PerServer limits the moves from and to one server. PerLink does the same for a zone, whose
-	// servers share an uplink.
+	// PerServer limits the concurrent moves from and to one server. PerLink limits those into and
+	// out of one zone, because a zone's servers share an uplink.
 	PerServer, PerLink int
 }
 
@@ -57,8 +57,8 @@ func (t *Traffic) linkFull(from, to string, l Limits) bool {
 
 func (t *Traffic) zone(serverID string) string { return t.st.Servers.Get(serverID).GetZone() }
 
-// sender returns the server that sends the data. A new replica receives it from the volume's
-// primary.
+// sender returns the server that sends the move's data. For a replica of an attached volume, that
+// is the volume's primary rather than the move's source server.
 func (m Move) sender() string { return cmp.Or(m.Volume.GetAttachment().GetServerId(), m.From) }
 
 // links returns the zones whose uplinks carry traffic between two zones: every zone that contains
@@ -116,17 +116,18 @@ func (b *balance) blockedTargets(sender string) []int {
 }
 
 // Pace limits the average rate at which data moves to each server. After a move, the next move to
-// the same server waits as long as the first would take at that rate. The zero value is ready to
-// use.
+// the same server is delayed by the time that copying the first move's data would take at the rate
+// limit. The zero value is ready to use.
 type Pace struct {
-	// ahead holds the bytes by which each server was ahead of the rate at time at. It stores bytes
-	// instead of durations, so that a new rate takes effect immediately.
+	// ahead holds, for each server, the bytes that it had been sent in excess of the rate limit as
+	// of the last update (the at field). It stores bytes instead of durations, so that a new rate
+	// takes effect immediately.
 	ahead map[string]float64
 	at    time.Time
 }
 
-// Throttled advances the time and returns the servers that are ahead of the rate. A rate of 0 means
-// unlimited.
+// Throttled updates p to the given time and returns the servers that have been sent more data than
+// the rate limit allows so far. A rate of 0 means unlimited.
 func (p *Pace) Throttled(now time.Time, bytesPerSecond uint64) (serverIDs []string) {
 	due := max(0, now.Sub(p.at).Seconds()) * float64(bytesPerSecond)
 	p.at = now

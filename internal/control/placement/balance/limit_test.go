@@ -17,8 +17,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestLinkLimit checks that the concurrent moves into a new hall, including those in progress, stay
-// within the link limit.
+// TestLinkLimit checks that the number of concurrent moves into a newly added zone, including those
+// in progress, stays within the limit for the zone's uplink.
 func TestLinkLimit(t *testing.T) {
 	w := newTestCluster()
 	for i := range 6 {
@@ -37,8 +37,8 @@ func TestLinkLimit(t *testing.T) {
 	}
 }
 
-// TestOneMovePerObject checks that a volume gets one move at a time. A second move would be planned
-// from a record that assumes that the first has completed.
+// TestOneMovePerObject checks that a volume gets only one move at a time. Otherwise the second move
+// would be planned from a simulated record in which the first move has already completed.
 func TestOneMovePerObject(t *testing.T) {
 	w := newTestCluster()
 	for _, s := range []string{"a", "b", "c", "d"} {
@@ -62,8 +62,9 @@ func TestLeftAtASetRate(t *testing.T) {
 	}
 }
 
-// TestSearchResumes checks that each step examines only some servers and that the next step resumes
-// there, so that many full servers without movable workloads do not hide another.
+// TestSearchResumes checks that each search step examines only some servers and that the next step
+// continues where it stopped. Otherwise many full servers without movable workloads would keep the
+// search from reaching a server that has some.
 func TestSearchResumes(t *testing.T) {
 	w := newTestCluster()
 	const servers, each = 500, 10

@@ -32,16 +32,17 @@ func (b *balance) machines(from string) (found []moveCandidate) {
 	return found
 }
 
-// unitOf returns the ID under which a machine is limited to one move at a time. For an app instance
-// it is the app's ID, because the app may be able to spare only one instance. Otherwise it is the
-// machine's ID.
+// unitOf returns the key that is used to allow only one move at a time. For an app instance the key
+// is the app's ID, because the app may be able to spare only one instance. For any other machine it
+// is the machine's ID.
 func unitOf(m *argonv1.Machine) string {
 	return cmp.Or(m.GetInstanceOf().GetAppId(), m.GetMeta().GetId())
 }
 
 // bestMachineMove returns the best move for one machine. It considers three targets: the server
 // that placement would choose, which is near the machine's volumes; the least allocated server; and
-// the least loaded server. rule is the result of violatedRule.
+// the least loaded server. The rule argument names the placement rule that the machine violates, if
+// any (see violatedRule).
 func (b *balance) bestMachineMove(m *argonv1.Machine, from, rule string) (best Move, ok bool) {
 	if b.Stays != nil && b.Stays(m) != "" {
 		return best, false

@@ -119,8 +119,8 @@ func (e *moveCost) add(m Move) {
 
 func size(bytes uint64) string { return fmt.Sprintf("%d GiB", bytes>>30) }
 
-// comparisonCluster returns a cluster with randomly placed machines of different sizes, plus the
-// given number of added empty servers.
+// comparisonCluster returns a cluster with randomly placed machines of different sizes. It then
+// adds the requested number of empty servers.
 func comparisonCluster(servers, added, each int) testCluster {
 	w, r := newTestCluster(), rand.New(rand.NewPCG(1, uint64(servers)))
 	name := func(i int) string { return fmt.Sprintf("s%03d", i) }
@@ -187,8 +187,8 @@ func (w testCluster) hbal(b *testing.B, path string) (after testCluster, e moveC
 	return after, e
 }
 
-// compare adds the cost of moving a machine and its disk from their original servers to primary and
-// secondary.
+// compare adds to e the cost of moving a machine and its disk from their original servers to the
+// given primary and secondary servers.
 func (e *moveCost) compare(m *argonv1.Machine, v *argonv1.Volume, primary, secondary string) {
 	had := []string{v.GetReplicas()[0].GetServerId(), v.GetReplicas()[1].GetServerId()}
 	for _, id := range []string{primary, secondary} {

@@ -77,7 +77,8 @@ func awaitingResync(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica, no
 	return within(resyncWait, r.GetSince(), now) || copied && within(stallTimeout, status.GetUpdated(), now) && within(slowResyncWait, r.GetSince(), now)
 }
 
-// within reports whether at is less than d from now. at may come from a clock that runs ahead.
+// within reports whether the timestamp differs from the current time by less than d. The timestamp
+// may be in the future, because it may come from a clock that runs ahead.
 func within(d time.Duration, at *timestamppb.Timestamp, now time.Time) bool {
 	return at != nil && now.Sub(at.AsTime()).Abs() < d
 }
@@ -114,9 +115,9 @@ func InFlight(st *catalog.State) (list []Move) {
 	return list
 }
 
-// Advancing counts the InFlight moves that are still expected to finish. A replica that never syncs
-// or an image copy that never arrives counts against the limits of its two servers, but not against
-// the cluster-wide limit.
+// Advancing counts the moves in progress (see InFlight) that are still expected to finish. It omits
+// stuck moves, such as a replica that never syncs or an image copy that never arrives. A stuck move
+// counts against the concurrency limits of its two servers, but not against the cluster-wide limit.
 func Advancing(st *catalog.State, now time.Time) int {
 	return len(slices.DeleteFunc(InFlight(st), func(m Move) bool {
 		return slices.ContainsFunc(m.Volume.GetReplicas(), func(r *argonv1.Replica) bool {
@@ -151,15 +152,17 @@ func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	return ""
 }
 
-// Holds extends HoldReason with the disruption budgets of apps. It is valid for one catalog state
-// and one point in time.
+// Holds determines why a workload must not be moved automatically. It is like HoldReason, but also
+// applies each app's limit on unavailable instances. It is valid for one catalog state and one
+// point in time.
 type Holds struct {
 	st  *catalog.State
 	now time.Time
-	// apps caches the hold reason of each app, because an app may have thousands of instances to
-	// count.
+	// apps caches, for each app, the reason why its instances must not be moved. Computing the
+	// reason means counting the app's instances, of which there may be thousands.
 	apps map[string]string
-	// Soon is set if an instance is held only until another, recently moved instance becomes ready.
+	// Soon is set if an instance will become movable shortly, because it is waiting only for
+	// another, recently moved instance to become ready.
 	Soon bool
 }
 
@@ -168,7 +171,8 @@ func NewHolds(st *catalog.State, now time.Time) *Holds {
 	return &Holds{st: st, now: now, apps: map[string]string{}}
 }
 
-// Reason is like HoldReason, but also holds an instance that its app cannot spare.
+// Reason is like HoldReason, but also returns a reason for an instance whose app cannot tolerate
+// another unavailable instance.
 func (h *Holds) Reason(m *argonv1.Machine) string {
 	id := m.GetInstanceOf().GetAppId()
 	if why := HoldReason(h.st, m, h.now); why != "" || id == "" {

@@ -18,8 +18,8 @@ func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(noon.A
 // Rebalancing waits for a volume that is being repaired, but not for one that cannot be.
 func TestWaitsForResync(t *testing.T) {
 	for name, tt := range map[string]struct {
-		// since is how long ago the replica left the in-sync set. further is how long ago its
-		// resync last made progress, or 0 if there is no resync.
+		// The since field is how long ago the replica left the in-sync set. The further field is
+		// how long ago its resync last made progress, or 0 if there is no resync.
 		since, further time.Duration
 		down, waits    bool
 	}{

@@ -33,8 +33,8 @@ func (b *balance) replicas(from string) (found []moveCandidate) {
 	return found
 }
 
-// healthy reports whether a volume has all its replicas, all are in sync, and none is moving or
-// retiring.
+// healthy reports whether a volume has all its replicas, all are in sync, and none is being moved
+// or is due to be removed.
 func healthy(v *argonv1.Volume) bool {
 	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return !record.InSync(r) || r.GetMoving() || r.GetRetiring()
@@ -91,8 +91,9 @@ func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to strin
 	return worth
 }
 
-// moreCrowded reports whether a replica would be topologically closer to the servers in others if
-// it were on server to than on server from.
+// moreCrowded reports whether moving a replica to the target server would reduce zone diversity, by
+// putting it topologically closer to the servers of the other replicas than it is on the source
+// server.
 func (b *balance) moreCrowded(to, from string, others []string) bool {
 	var zones []string
 	for _, id := range others {
@@ -101,8 +102,8 @@ func (b *balance) moreCrowded(to, from string, others []string) bool {
 	return record.Crowding(b.zone(to), zones) > record.Crowding(b.zone(from), zones)
 }
 
-// localityGain returns the benefit to a volume's machines of moving a replica to the servers that
-// run them, per unit of server capacity moved.
+// localityGain returns the data locality bonus for moving a replica of the volume to the servers
+// that run the volume's machines. The bonus is divided by the size of the move, as for Move.Worth.
 func (b *balance) localityGain(v *argonv1.Volume) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if on := m.GetAssignment().GetServerId(); on != "" && !slices.Contains(record.ReplicaServers(v), on) {

@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/test/sim"
 )
 
-// BenchmarkStep measures how long one search step occupies the leader of 5,000 servers: in a
-// balanced cluster, with a new rack, and with a new rack whose link saturates early so that most
-// candidates are rejected.
+// BenchmarkStep measures how long one search step keeps the leader busy in a cluster of 5,000
+// servers. It covers three cases: a balanced cluster, a newly added rack, and a newly added rack
+// whose uplink reaches its limit early, so that most candidates are rejected.
 func BenchmarkStep(b *testing.B) {
 	const servers = 5000
 	st := sim.SyntheticState(servers, 250).Relink()

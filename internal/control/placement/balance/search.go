@@ -10,16 +10,16 @@ import (
 
 // This file defines the order and the budget of the search for moves.
 
-// Effort is counted rather than timed, so that the same records always produce the same moves. One
-// unit is the cost of comparing one server during placement.
+// The search budget is measured in units of work rather than in time, so that the same records
+// always produce the same moves. One unit is the cost of comparing one server during placement.
 const (
 	// objectEffort is the cost of the initial evaluation of a machine, replica or image.
 	objectEffort = 100
 	// betterEffort is the budget for finding a better move off a server once a first move has been
 	// found.
 	betterEffort = 10_000
-	// stepEffort is the budget of one Search step, which may delay a failover. previewEffort is the
-	// budget of a preview for an operator.
+	// stepEffort is the work budget of one Search step, which is limited because a running step can
+	// delay a failover. previewEffort is the work budget of a preview for an operator.
 	stepEffort    = 400_000
 	previewEffort = 50 * stepEffort
 )
@@ -29,8 +29,8 @@ const (
 type Search struct {
 	// exhausted is the set of servers for which no move was found.
 	exhausted map[string]bool
-	// at is the server at which the last step ended, and tried is the number of its candidates
-	// already evaluated.
+	// The at field is the server at which the last step ended. The tried field is the number of
+	// that server's candidate moves that were already evaluated.
 	at    string
 	tried int
 	// changed is set if anything has moved since the search began, so that skipped candidates may
@@ -38,9 +38,9 @@ type Search struct {
 	changed bool
 }
 
-// Step is like Find, but stops when the budget of one step is spent. even reports that the cluster
-// is balanced: the search has visited all servers, and no move was found or in flight during that
-// pass.
+// Step is like Find, but stops when the work budget of one step is spent. The boolean result
+// reports whether the cluster is balanced: the search has visited all servers, and no move was
+// found or in progress during that pass.
 func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) {
 	b := newBalance(l, o)
 	moves, through := b.search(s, stepEffort)
@@ -52,15 +52,16 @@ func (s *Search) Step(l *placement.Ledger, o Options) (moves []Move, even bool) 
 	return moves, even
 }
 
-// moveCandidate is a machine, replica or image copy that might be better placed elsewhere. estimate
-// is an upper bound on the gain, and try finds the actual move.
+// moveCandidate is a machine, replica or image copy that might be better placed elsewhere. Its
+// estimate field is an upper bound on the gain from moving it, and its try function finds the
+// actual move.
 type moveCandidate struct {
 	estimate float64
 	try      func() (Move, bool)
 }
 
-// search repeatedly takes the best move off the fullest server that has one. through reports that
-// all servers have been visited.
+// search repeatedly takes the best move from the fullest server that has a possible move. The
+// boolean result reports whether all servers have been visited.
 func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 	if s.exhausted == nil {
 		s.exhausted = map[string]bool{}

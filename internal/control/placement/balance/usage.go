@@ -26,10 +26,10 @@ func (b *balance) usageOf(m *argonv1.Machine) *argonv1.WorkloadUsage {
 	return nil
 }
 
-// recount returns a server's utilization, computed from the machines that are assigned to it now
-// rather than from those in its last usage report. With the stale report, the server would still
-// look overloaded after a busy machine had left, and more machines would be moved off it. recount
-// is too expensive to run for all servers.
+// recount returns a server's utilization, computed from the machines that are assigned to it now.
+// The server's last usage report may be stale: it would still show the server as overloaded after a
+// busy machine had left, and more machines would be moved away. recount is too expensive to run for
+// all servers.
 func (b *balance) recount(serverID string) share {
 	i := b.indexByID[serverID]
 	if l := &b.loads[i]; !b.recounted[i] {
@@ -49,10 +49,10 @@ func (b *balance) recount(serverID string) share {
 	return sharesOf(&b.loads[i])
 }
 
-// idlest returns the server with the lowest load, weighted by the resources that the machine uses.
-// It skips the machine's own server and the server indexes in the sorted slice but. Ordinary
-// placement would not find this server, because placement considers allocations rather than
-// measured usage.
+// idlest returns the server with the lowest measured load, weighted by the resources that the
+// machine uses. It skips the machine's own server and the servers whose indexes are in the last
+// argument, which must be sorted. Ordinary placement would not find this server, because placement
+// considers allocations rather than measured usage.
 func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID string) {
 	takes, own, least := b.ofMachine(m, from), b.indexByID[from], 0.0
 	for i := range b.loads {
@@ -71,9 +71,10 @@ func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID s
 	return serverID
 }
 
-// convergence returns the fraction, from 0 to 1, of a move's traffic that makes progress. The rest
-// resends what the guest writes in the meantime. A move is assumed to get half the bandwidth of the
-// slower NIC.
+// convergence estimates the fraction, from 0 to 1, of a live migration's bandwidth that makes
+// progress. The remaining bandwidth is spent resending data that the guest modifies in the
+// meantime. A migration is assumed to get half the bandwidth of the slower of the two servers'
+// NICs.
 func (b *balance) convergence(m *argonv1.Machine, from, to string) float64 {
 	speed := min(placement.LinkSpeed(b.st, from), placement.LinkSpeed(b.st, to)) / 2
 	return max(0, 1-float64(b.usageOf(m).GetWrittenBytesPerSecond())/speed)

@@ -18,8 +18,8 @@ const (
 	// Without it, a rack with a single server would receive a replica of every volume until its
 	// disk was full.
 	zoneFillLimit = 0.8
-	// maxSubzones is the number of subzones compared within each zone. A volume has at most two
-	// other replicas, so one of any three subzones has none.
+	// maxSubzones is the number of subzones compared within each zone. Three are enough: a volume
+	// has at most two other replicas, so at least one of any three subzones holds no replica of it.
 	maxSubzones = 3
 )
 
@@ -75,8 +75,8 @@ next:
 }
 
 // fitsForSpread reports whether a server has the capacity for a replica that moves for zone
-// diversity. Thin volumes grow, so the target may not become overcommitted, or more overcommitted
-// than the source if the source already is.
+// diversity. Thin volumes grow, so the move must not overcommit the target's disk space. If the
+// source is already overcommitted, the target may be overcommitted up to the same degree.
 func (b *balance) fitsForSpread(v *argonv1.Volume, r *argonv1.Replica, to string) bool {
 	l, comes := &b.loads[b.indexByID[to]], b.ofReplica(v, r, to)
 	return l.Disk+comes[disk] <= zoneFillLimit && l.Promised+comes[promised] <= max(1, b.loads[b.indexByID[r.GetServerId()]].Promised)

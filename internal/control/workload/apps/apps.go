@@ -32,9 +32,10 @@ type Slot struct {
 	ServerID string
 }
 
-// Slots returns the slots of all desired instances, sorted by number. If the app runs on every
-// server, existing instances keep their numbers. A server without an instance gets the lowest free
-// number that has no local volume on another server, so a returning server can reuse its volumes.
+// Slots returns one Slot for each instance that the app should have, sorted by instance number. If
+// the app runs on every server, existing instances keep their numbers, and a server without an
+// instance gets the lowest free number. Numbers whose local volumes are on another server are
+// skipped, so that a server that comes back can reuse its volumes.
 func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	if !g.GetSpec().GetEverywhere() {
 		list := make([]Slot, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
@@ -204,8 +205,8 @@ func assignAddresses(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkIn
 // the app's name.
 func Account(app string, c *argonv1.Container) string { return cmp.Or(c.GetMessagingGroup(), app) }
 
-// Accounts returns the NATS accounts of all apps, including those of instances that are being
-// replaced by an update.
+// Accounts returns the NATS accounts of all apps. It includes accounts that are still used by old
+// instances during a rolling update.
 func Accounts(st *catalog.State) (list []string) {
 	for g := range st.Apps.Values() {
 		specs := []*argonv1.AppSpec{g.GetSpec()}
@@ -220,7 +221,8 @@ func Accounts(st *catalog.State) (list []string) {
 	return slices.Compact(list)
 }
 
-// MinHealthyTime is how long an instance must be healthy before the next one is replaced or moved.
+// MinHealthyTime is how long an instance must be healthy before the app's next instance is replaced
+// or moved.
 const MinHealthyTime = 3 * time.Second
 
 // MaxUnavailable returns how many of an app's instances may be down at the same time, given their
@@ -249,8 +251,8 @@ func CanReload(is, next *argonv1.MachineSpec) bool {
 	return SameRuntime(is, next)
 }
 
-// SameRuntime reports whether two specs differ only in fields that the leader uses, so that a
-// running instance is unaffected by the change.
+// SameRuntime reports whether two specs differ only in fields that concern the cluster's
+// controller. Changing such fields does not affect a running instance.
 func SameRuntime(is, next *argonv1.MachineSpec) bool {
 	is = proto.CloneOf(is)
 	is.Rebalance, is.Priority = next.GetRebalance(), next.GetPriority()

@@ -33,8 +33,9 @@ func app(t *testing.T, spec string) *argonv1.App {
 	return parse[argonv1.App](t, `meta {id: "g" name: "web"} revision: 4 spec {`+spec+`}`)
 }
 
-// testState has the servers a (zone east) and b (zone west, disk=fast), a network, and the volumes
-// data-1, which is local to b, and data-2, which the machine "other" uses.
+// testState returns a catalog with two servers, a network and two volumes. Server "a" is in zone
+// east, and server "b" is in zone west with the label disk=fast. Volume data-1 is local to "b", and
+// volume data-2 is used by the machine "other".
 func testState(t *testing.T) *catalog.State {
 	st := catalog.NewState()
 	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" roles: [ROLE_COMPUTE, ROLE_STORE, ROLE_VOTE] capabilities: CAPABILITY_CONTAINERS`))

@@ -17,9 +17,9 @@ func AccountOn(st *catalog.State, instanceID, serverID string) string {
 	return Account(m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
 }
 
-// GroupMembers returns the sorted names of the other apps in the messaging group of the app owner.
-// An app is a member if its spec, any of its instances, or the spec that a rollback would restore
-// names that group.
+// GroupMembers returns the sorted names of the other apps in the given app's messaging group. An
+// app is a member if the group is named in its spec, in any of its instances, or in the spec that a
+// rollback would restore.
 func GroupMembers(st *catalog.State, owner string) (names []string) {
 	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
 	for g := range st.Apps.Values() {

@@ -19,9 +19,9 @@ func UpdateDeadline(s *argonv1.AppSpec) time.Duration {
 	return cmp.Or(s.GetUpdateDeadline().AsDuration(), DefaultUpdateDeadline)
 }
 
-// RollsBack reports whether a failed update from previous to current is rolled back automatically.
-// By default an app with volumes is not, because the new revision may have changed the data in a
-// way that the previous revision cannot read.
+// RollsBack reports whether a failed update from the previous spec to the current one is rolled
+// back automatically. By default an app with volumes is not rolled back, because the new revision
+// may have changed the data in a way that the previous revision cannot read.
 func RollsBack(current, previous *argonv1.AppSpec) bool {
 	if action := current.GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
 		return action == argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_ROLLBACK
@@ -29,9 +29,9 @@ func RollsBack(current, previous *argonv1.AppSpec) bool {
 	return len(current.GetVolumes()) == 0 && len(previous.GetVolumes()) == 0
 }
 
-// RolledBack returns the spec that results from rolling current back to previous. The number of
-// instances, the update policy and the list of apps that may join the messaging group are not part
-// of a revision, and keep their current values.
+// RolledBack returns the spec that an app has after a rollback to the previous spec. Three settings
+// are not part of a revision and keep their current values: the number of instances, the update
+// policy, and the list of apps that may join the messaging group.
 func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	s := proto.CloneOf(previous)
 	s.Instances, s.Everywhere = current.GetInstances(), current.GetEverywhere()

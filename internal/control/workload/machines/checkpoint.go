@@ -31,8 +31,9 @@ func PendingCheckpoint(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoin
 	return nil
 }
 
-// StorageOf returns the placement constraint for a machine's saved memory, or nil if there is none.
-// Memory contains data from the machine's disks, so it inherits their server labels.
+// StorageOf returns the placement constraint for the volume that stores a machine's saved memory,
+// or nil if there is none. Memory contains data from the machine's disks, so the volume requires
+// the same server labels as those disks.
 func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
 	labels := map[string]string{}
 	for _, id := range m.GetSpec().GetVolumeIds() {
@@ -102,7 +103,8 @@ func nameAt(m *argonv1.Machine, now time.Time) string {
 // CheckpointsOf lists a machine's checkpoints, oldest first.
 func CheckpointsOf(st *catalog.State, machineID string) []*argonv1.Checkpoint {
 	return slices.SortedFunc(st.CheckpointsOf(machineID), func(a, b *argonv1.Checkpoint) int {
-		// Prefer the revision, because the order of IDs depends on their creators' clocks.
+		// Sort by the catalog revision at creation first. The order of IDs is less reliable,
+		// because it depends on the clocks of the servers that generated them.
 		return cmp.Or(cmp.Compare(a.GetMeta().GetCreatedRevision(), b.GetMeta().GetCreatedRevision()),
 			cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
 	})

@@ -13,10 +13,11 @@ import (
 
 // This file assigns default MAC and IP addresses to network interfaces.
 
-// Interfaces returns the wanted interfaces with their MAC addresses filled in. has lists the
-// machine's existing interfaces. A wanted interface without a MAC address inherits the address of
-// the existing interface at the same index, or else gets an address derived deterministically from
-// the machine ID. The MAC addresses in busy are never assigned.
+// Interfaces returns the requested interfaces with their MAC addresses filled in. The second list
+// holds the machine's existing interfaces. A requested interface without a MAC address inherits the
+// address of the existing interface at the same index, or else gets an address derived
+// deterministically from the machine ID. The MAC addresses in the trailing arguments are in use
+// elsewhere and are never assigned.
 func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy ...string) []*argonv1.NetworkInterface {
 	taken := map[string]bool{"": true}
 	for _, mac := range busy {

@@ -21,8 +21,8 @@ import (
 )
 
 // Demand returns a machine's requirements for the server on which it starts next. A machine that
-// resumes from a checkpoint needs the acceleration under which its memory was saved, and may have a
-// requested target server.
+// resumes from a checkpoint needs the same acceleration (KVM or emulation) as when its memory was
+// saved. The resume request may also name a target server.
 func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	at := m.GetAssignment().GetServerId()
 	recorded := st.Machines.Get(m.GetMeta().GetId()) // m may be a proposed change to the record.
@@ -51,9 +51,9 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	return d
 }
 
-// requiredCPULevel returns the CPU level that a machine is guaranteed if it boots now. On a server
-// with a lower level, the guest would see fewer features than its record states, and a different
-// CPU after a migration.
+// requiredCPULevel returns the x86-64 microarchitecture level that a server must support if the
+// machine boots now. On a server with a lower level, the guest would see fewer CPU features than
+// its record states, and would see a different CPU after a migration.
 func requiredCPULevel(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 	p := record.ConfiguredCPULevel(st.Cluster.GetSettings())
 	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || record.IsContainer(m) || m.GetRun().GetResume() != nil ||

@@ -102,8 +102,8 @@ func TestPlaceRequiresNetworkSupport(t *testing.T) {
 	refused(t, CanReceive(f.Relink(), m, "b"), "no bridge br0")
 }
 
-// A volume that is about to be hot-plugged already constrains placement. A volume that only the
-// previous guest had does not.
+// A volume that is about to be hot-plugged already constrains the machine's placement. A volume
+// that was attached only during the machine's previous run does not.
 func TestOnlyDesiredVolumesPinMachine(t *testing.T) {
 	f := newFixture("a", "b")
 	f.local("scratch", "b")

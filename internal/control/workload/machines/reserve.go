@@ -19,14 +19,15 @@ import (
 // maxFailures is the largest number of simultaneous server failures considered.
 const maxFailures = 3
 
-// The simulation is limited by an effort budget rather than by time, so that the same records
-// always give the same result. One unit of effort is the cost of evaluating one candidate server.
+// The failure simulation is limited by a budget of work units rather than by time, so that the same
+// records always give the same result. One unit is the cost of evaluating one candidate server.
 const (
 	reserveEffort = 10_000_000
-	// demandEffort is the cost of computing a machine's demand, and moveEffort the cost of placing
-	// it elsewhere.
+	// demandEffort is the cost, in budget units, of computing a machine's placement requirements.
+	// moveEffort is the cost of placing the machine on another server.
 	demandEffort, moveEffort = 200, 2000
-	// marginEffort is the cost of one server in a margin check.
+	// marginEffort is the cost per server, in budget units, of a capacity check with
+	// placement.Margin.
 	marginEffort = 5
 )
 
@@ -41,15 +42,15 @@ const (
 // reserve holds the state of a failure simulation.
 type reserve struct {
 	ledger *placement.Ledger
-	// margin holds the capacity margin, which can prove that a failure fits without simulating it.
-	// It is nil if there are too many machines to examine them all.
+	// margin can prove that the cluster has the capacity to absorb a failure without simulating
+	// that failure. It is nil if there are too many machines to examine them all.
 	margin *placement.Margin
 	left   int
 }
 
 // Reserve reports which server and zone failures the cluster has the capacity to absorb. It checks
-// each failure against a capacity margin (placement.Margin) or by simulation, and reports a failure
-// as unknown if the effort budget runs out first.
+// each failure either with a quick sufficient test (placement.Margin) or by simulation. The work is
+// bounded, and a failure that could not be checked within the bound is reported as unknown.
 func Reserve(l *placement.Ledger) *argonv1.SpareCapacity { return reserveWithin(l, reserveEffort) }
 
 func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
@@ -84,8 +85,8 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 	return r
 }
 
-// oneMore checks whether one more server failure can be absorbed. If so, it increments the count in
-// r and returns true.
+// oneMore reports whether the cluster can absorb one more simultaneous server failure than r
+// already records. If it can, oneMore increments the count in r.
 func (t *reserve) oneMore(r *argonv1.SpareCapacity, servers [][]string) bool {
 	n := int(r.GetServers()) + 1
 	if n >= len(servers) {
@@ -129,8 +130,8 @@ func (t *reserve) spend(effort int) bool {
 	return true
 }
 
-// tryAll simulates the loss of the servers in lost together with every combination of n groups from
-// others.
+// tryAll runs one failure simulation for each way of choosing n of the given server groups. In each
+// simulation, the chosen groups fail together with the servers in the first argument.
 func (t *reserve) tryAll(lost []string, others [][]string, n int) verdict {
 	if n == 0 {
 		return t.try(lost)

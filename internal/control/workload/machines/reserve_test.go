@@ -71,8 +71,8 @@ func TestReserveLargeCluster(t *testing.T) {
 	}
 }
 
-// Whenever Reserve reports that a failure can be absorbed, exhaustive simulation agrees, even if
-// Reserve relied on a margin or had a small effort budget.
+// Whenever Reserve reports that a failure can be absorbed, exhaustive simulation agrees. This holds
+// even if Reserve used its shortcut (placement.Margin) or had little budget for simulation.
 func TestReserveIsSound(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := racks(rapid.IntRange(2, 7).Draw(t, "servers"), 0, 0)

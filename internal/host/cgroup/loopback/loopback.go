@@ -1,8 +1,9 @@
 // Package loopback blocks guest access to services that listen on the host's loopback addresses.
 //
-// It attaches eBPF programs to a server's cgroups. QEMU's user-mode network forwards 10.0.2.2 to
-// the host's loopback, and services there trust their callers to be local. The programs also block
-// the servers' own ports on every address. The cgroups themselves are managed by package cgroup.
+// The block is needed because QEMU's user-mode network forwards 10.0.2.2 to the host's loopback,
+// where services trust their callers to be local. The package enforces it with eBPF programs
+// attached to a server's cgroups. The programs also block Argon's own ports on every address. The
+// cgroups themselves are managed by package cgroup.
 package loopback
 
 import (
@@ -25,12 +26,13 @@ const dnsPort = 53
 // Ports lists the ports that guests may not reach on any address.
 type Ports struct{ TCP, UDP []uint16 }
 
-// Block makes the kernel reject connects and sends from the cgroups in d to loopback addresses or
-// to the given ports. It also applies to running processes, lasts as long as the cgroups exist, and
-// is idempotent. Inbound connections to a port that a guest has opened on loopback are unaffected.
+// Block makes the kernel reject connect and send calls to loopback addresses or to the given ports,
+// for all processes in the cgroups in d. The filter also applies to processes that are already
+// running, and lasts as long as the cgroups exist. Block is idempotent. Inbound connections to a
+// port that a guest has opened on loopback are unaffected.
 //
-// If Block returns an error, nothing may be blocked: either cgroup v2 is unavailable or the kernel
-// denied the operation.
+// If Block returns an error, the caller must assume that no filter is in place: either cgroup v2 is
+// unavailable or the kernel denied the operation.
 func Block(d cgroup.Dirs, ports Ports) error {
 	if d.V2 == "" {
 		return errors.New("cannot filter loopback traffic: guests are not in a v2 cgroup")
@@ -89,8 +91,9 @@ func onlyIn(network uint64) asm.Instructions {
 	}
 }
 
-// attach loads and attaches a program, replacing any attached by an earlier daemon. Without attach
-// flags, a cgroup has one program per attach type.
+// attach loads an eBPF program and attaches it to the cgroup. This replaces any program that an
+// earlier daemon attached, because without attach flags a cgroup has only one program per attach
+// type.
 func attach(group *os.File, at ebpf.AttachType, code asm.Instructions) error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Name: "argon_loopback", Type: ebpf.CGroupSockAddr, AttachType: at, Instructions: code, License: "Apache-2.0",

@@ -49,9 +49,9 @@ func open(t *testing.T) *cgroup.Tree {
 	return tree
 }
 
-// Processes in the cgroup cannot reach server ports or any loopback port except DNS, however the
-// address is written, but can reach everything else. This also holds for processes that were
-// already running, and for any user. Processes outside the cgroup are unaffected.
+// Processes in the cgroup cannot reach Argon's ports or any loopback port except DNS, regardless of
+// how the address is written. They can reach everything else. This also holds for processes that
+// were already running, and for any UID. Processes outside the cgroup are unaffected.
 func TestBlock(t *testing.T) {
 	tree := open(t)
 	if os.Geteuid() != 0 {
@@ -106,8 +106,8 @@ func TestBlockFailsWithoutCgroupV2(t *testing.T) {
 	}
 }
 
-// refused runs a helper process in g and returns the dials that were rejected. flags selects new
-// namespaces for the process.
+// refused runs a helper process in g that attempts the given connections, and returns those that
+// were rejected. The clone flags select new namespaces for the process.
 func refused(t *testing.T, g *cgroup.Group, flags uintptr, dials []string) []string {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestDials$")

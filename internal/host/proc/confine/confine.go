@@ -20,12 +20,12 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
-// Users assigns each machine its own user, so that a guest that escapes its hypervisor cannot reach
-// the disks and control sockets of other guests or any of the server's files. With the zero value,
-// guests run as the daemon's user.
+// Users assigns each machine its own Unix user. A guest that escapes its hypervisor therefore
+// cannot reach the disks and control sockets of other guests, or any of the server's files. With
+// the zero value, guests run as the daemon's user.
 type Users struct {
 	enabled bool
-	// reason is a one-line explanation of why confinement is disabled.
+	// reason is a one-line explanation of why guests cannot run as separate Unix users.
 	reason string
 	// groups are the supplementary groups needed to use /dev/kvm.
 	groups []uint32
@@ -39,10 +39,10 @@ const (
 	userBits  = 24
 )
 
-// Find determines whether guests can run as separate users. It makes the directories in parents
-// traversable, but not listable, for guest users. unable is nil if the process that starts the
-// guests can switch users, and otherwise explains why it cannot. runDir contains the guests'
-// directories.
+// Find determines whether guests can run as separate Unix users. It makes the given parent
+// directories traversable, but not listable, for those users. The error argument explains why the
+// process that starts the guests cannot switch users, and is nil if it can. runDir contains the
+// guests' directories.
 func Find(unable error, runDir string, parents ...string) (Users, error) {
 	switch {
 	case os.Geteuid() != 0:
@@ -61,7 +61,7 @@ func Find(unable error, runDir string, parents ...string) (Users, error) {
 	return Users{enabled: true, groups: groupsOf(kvmDevice)}, nil
 }
 
-// kvmDevice is the device whose group guest users need.
+// kvmDevice is the KVM device. The Unix users that guests run as must be in the group that owns it.
 const kvmDevice = "/dev/kvm"
 
 // firstInaccessible walks up from path and returns the first directory that other users cannot
@@ -111,8 +111,9 @@ func (u Users) Of(machineID string) uint32 {
 	return firstUser + h.Sum32()&(1<<userBits-1)
 }
 
-// Credential returns the credentials for a probe process, which runs as a separate user with the
-// same privileges as a machine's user. It returns nil if confinement is disabled.
+// Credential returns the credentials for the process that tests whether hardware acceleration
+// works. That process runs as a separate Unix user with the same privileges as a machine's user.
+// Credential returns nil if guests do not run as separate users.
 func (u Users) Credential() *syscall.Credential {
 	if !u.enabled {
 		return nil
@@ -121,8 +122,8 @@ func (u Users) Credential() *syscall.Credential {
 	return &syscall.Credential{Uid: id, Gid: id, Groups: u.groups}
 }
 
-// chownDir makes user the owner of a guest's directory and of the regular files in it. An earlier
-// guest may have left links or subdirectories there, so chownDir skips everything else.
+// chownDir gives the UID ownership of a guest's directory and of the regular files in it. It skips
+// all other entries, because an earlier guest may have left links or subdirectories there.
 func (u Users) chownDir(dir string, user uint32) error {
 	if user == 0 {
 		return nil
@@ -143,8 +144,8 @@ func (u Users) chownDir(dir string, user uint32) error {
 	return nil
 }
 
-// Runner wraps r so that each process runs as its machine's user. machineOf maps a process ID to
-// its machine.
+// Runner wraps r so that each process runs as its machine's Unix user. machineOf maps a
+// proc.Process ID, which is not a PID, to the ID of its machine.
 func (u Users) Runner(r proc.Runner, machineOf func(id string) string) proc.Runner {
 	return runner{r, u, machineOf}
 }
@@ -165,8 +166,8 @@ func (r runner) Start(ctx context.Context, p proc.Process) (int, error) {
 }
 
 // BlockLoopback blocks guest access to the host's loopback addresses and to the given ports on all
-// servers. It returns "" on success and otherwise a one-line reason, in which case guests must get
-// no outbound network access.
+// servers. It returns "" on success and otherwise a one-line reason. After a failure, the caller
+// must deny guests all outbound network access.
 func BlockLoopback(groups cgroup.Dirs, servers loopback.Ports) string {
 	if os.Geteuid() != 0 {
 		return "argon is not running as root"

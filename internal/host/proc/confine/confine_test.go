@@ -50,7 +50,8 @@ func TestFirstInaccessible(t *testing.T) {
 	}
 }
 
-// chownDir does not change the owner of the targets of links that a guest has planted.
+// If a guest has planted links in its directory, chownDir does not change the owner of their
+// targets.
 func TestChownDir(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("requires root to change file ownership")

@@ -15,8 +15,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// Mount returns a path for each disk, and a function that unmounts them. Only the caller and, if
-// the caller is root, members of the group can reach the paths.
+// Mount exposes the disks as files. It returns a path for each disk, and a function that unmounts
+// them. Only the caller can access the paths, except that a caller running as root also grants
+// access to the given Unix group.
 func Mount(group uint32, disks []*io.SectionReader) (paths []string, cleanup func(), err error) {
 	privateDir, err := os.MkdirTemp("/tmp", "argon-disks-") // TMPDIR may be inaccessible to the sandbox.
 	if err != nil {
@@ -42,8 +43,9 @@ func Mount(group uint32, disks []*io.SectionReader) (paths []string, cleanup fun
 	return paths, func() { unmount(server, mountpoint); remove() }, nil
 }
 
-// unmount forces the unmount if permitted. A container started in the meantime has a copy of the
-// mount, and a normal unmount would wait for it.
+// unmount unmounts the FUSE file system, by force if permitted. Force is needed because a container
+// that started while the file system was mounted has a copy of the mount, and a normal unmount
+// would wait for that copy.
 func unmount(server *fuse.Server, mountpoint string) {
 	if syscall.Unmount(mountpoint, syscall.MNT_FORCE|syscall.MNT_DETACH) == nil {
 		server.Wait()

@@ -94,8 +94,8 @@ func (c *Client) withContext(ctx context.Context, do func() error) error {
 	return nil
 }
 
-// sync resynchronizes with the agent, skipping stale responses. The leading delimiter makes the
-// agent discard any partially read command.
+// sync resynchronizes with the guest agent, skipping stale responses. It first sends the delimiter
+// byte, which makes the agent discard any partially read command.
 func (c *Client) sync(id int64) error {
 	if _, err := c.conn.Write([]byte{delimiter}); err != nil {
 		return err

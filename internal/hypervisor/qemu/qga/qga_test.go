@@ -18,8 +18,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// agent runs a fake guest agent, which responds to each command with the result of answer. It
-// prepends the text in before to its first response.
+// agent runs a fake guest agent, which responds to each command with the result of the callback.
+// The string argument is extra text that it sends ahead of its first response.
 func agent(t *testing.T, before string, answer func(command string) string) net.Conn {
 	t.Helper()
 	ours, theirs := net.Pipe()

@@ -79,8 +79,8 @@ func New(ctx context.Context, conn io.ReadWriteCloser, onEvent func(Event)) (*Cl
 	return c, nil
 }
 
-// negotiate waits for the greeting and leaves capabilities negotiation mode. QEMU serves one client
-// at a time, so it sends the greeting only after the previous client has disconnected.
+// negotiate waits for the QMP greeting and then completes capability negotiation. QEMU serves one
+// client at a time, so it sends the greeting only after the previous client has disconnected.
 func (c *Client) negotiate(ctx context.Context, greeted <-chan struct{}) error {
 	select {
 	case <-greeted:

@@ -62,8 +62,9 @@ func TestClient(t *testing.T) {
 	ours, theirs := net.Pipe()
 	var wg sync.WaitGroup
 	monitor(t, theirs, &wg)
-	// Only the first event is kept. The loop below causes any number of events, and a callback
-	// that blocks would stop the client from reading responses.
+	// Keep only the first event and drop the rest. The loop below causes an unknown number of
+	// events, and a callback that blocked on a full channel would stop the client from reading
+	// responses.
 	events := make(chan Event, 1)
 	c, err := New(t.Context(), ours, func(e Event) {
 		select {

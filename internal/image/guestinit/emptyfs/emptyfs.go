@@ -20,8 +20,9 @@ import (
 // chunkSize is the unit of writing, in bytes. A disk is blank if its first chunk is all zeros.
 const chunkSize = 1 << 20
 
-// A pack is a gzip-compressed sequence of chunks, each preceded by its index. The disk's first
-// chunk comes last, so that the disk counts as blank until everything else has been written.
+// A pack is a gzip-compressed sequence of chunks, each preceded by its index. A disk counts as
+// blank while its first chunk is all zeros. That chunk therefore comes last in the pack, so that a
+// partly written disk still counts as blank.
 
 // Pack packs a file that contains a file system. Holes are skipped without being read.
 func Pack(f *os.File) ([]byte, error) {
@@ -87,7 +88,8 @@ func Unpack(pack []byte, disk *os.File) error {
 	}
 }
 
-// Blank reports whether a disk's first chunk is all zeros. Any real content has data there.
+// Blank reports whether a disk's first chunk is all zeros. A disk that is in use always has nonzero
+// data in that chunk.
 func Blank(disk io.ReaderAt) (bool, error) {
 	head := make([]byte, chunkSize)
 	_, err := disk.ReadAt(head, 0)

@@ -46,9 +46,10 @@ type File struct {
 	Data []byte `json:"data"`
 }
 
-// Directories in the initramfs. Drivers holds kernel modules in load order, and XFSDrivers holds
-// those for XFS. EmptyFilesystems has one subdirectory per file system type, with packed templates
-// (emptyfs) named by their size.
+// These constants name directories in the initramfs. The Drivers directory holds kernel modules in
+// load order, and XFSDrivers holds the modules that XFS needs. EmptyFilesystems has one
+// subdirectory per file system type. Each subdirectory holds compressed empty file systems (see
+// package emptyfs), named by their size.
 const (
 	Drivers          = "drivers"
 	XFSDrivers       = "xfs"

@@ -48,8 +48,9 @@ func (f *File) At(off int64, n int) []byte {
 // Files is the set of input files.
 type Files []*File
 
-// Find resolves a name referenced by another file. It returns the file at that path, or else the
-// only file with that base name.
+// Find returns the supplied file that matches name, which is a reference found in another file. It
+// prefers the file at that exact path. Otherwise it returns the file with the same base name,
+// provided that there is only one.
 func (all Files) Find(name string, by *File) (*File, error) {
 	meant := strings.ReplaceAll(name, `\`, "/")
 	if !path.IsAbs(meant) {
@@ -74,8 +75,9 @@ func (all Files) Find(name string, by *File) (*File, error) {
 	return nil, fmt.Errorf("%s needs %.200q, but several files have that name: put the right one at that path", by.Name(), name)
 }
 
-// claim records the referenced path that resolved to f. It returns an error if a different path
-// with the same base name has already resolved to f.
+// claim records that a reference to the given path resolved to f. It returns an error if a
+// different path with the same base name has already resolved to f, because the two paths then
+// refer to different disks.
 func (f *File) claim(meant string) error {
 	if f.referencedAs = cmp.Or(f.referencedAs, meant); f.referencedAs != meant {
 		return fmt.Errorf("two disks are named %s (%.200q and %.200q): supply both at those paths", f.Name(), f.referencedAs, meant)
@@ -106,8 +108,9 @@ func (d *Disk) Uses(f *File) bool {
 	return d != nil && (d.File == f || d.parent.Uses(f) || slices.ContainsFunc(d.extents, func(p extent) bool { return p.file == f }))
 }
 
-// Disks groups the files into disks. It returns the disks in known, followed by the disks that the
-// remaining files form, in order. Every file must belong to one of the disks.
+// Disks groups the files into disks. The known argument lists the disks that have already been
+// identified. Disks returns those first, followed in order by the disks that it assembles from the
+// remaining files. Every file must belong to one of the disks.
 func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 	found, failed := make([]*Disk, len(all)), make([]error, len(all))
 	for i, f := range all {

@@ -103,7 +103,7 @@ func (c *converter) expose(files []*File) (unmount func(), err error) {
 const qemuWriteLock = 101
 
 // openForWriting reports whether a QEMU process may be writing to a file. qemu-img makes the same
-// check, but cannot see the lock through FUSE.
+// check, but it cannot see QEMU's write lock when the file is shared with its sandbox through FUSE.
 func openForWriting(path string) bool {
 	f, err := os.Open(path)
 	if err != nil {

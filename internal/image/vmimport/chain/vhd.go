@@ -34,7 +34,8 @@ func footerOf(f *File) []byte {
 	return nil
 }
 
-// vhdSum returns the checksum of a footer or header whose checksum field is at offset at.
+// vhdSum returns the checksum of the VHD footer or header in b. The last argument is the offset of
+// the checksum field in b.
 func vhdSum(b []byte, at int) (sum uint32) {
 	for i, c := range b {
 		if i < at || i >= at+4 {

@@ -91,8 +91,8 @@ func Open(from io.Reader) (*Archive, error) {
 	return a, nil
 }
 
-// blob returns the string that a blob pointer refers to. Its length is the only little-endian field
-// in the format.
+// blob returns the string that pointer refers to in the header's blob buffer. The string's length
+// prefix is the only little-endian field in the VMA format.
 func blob(blobs, pointer []byte) string {
 	at := int(be.Uint32(pointer))
 	if at == 0 || at+2 > len(blobs) {
@@ -102,8 +102,8 @@ func blob(blobs, pointer []byte) string {
 	return strings.TrimSuffix(string(blobs[at+2:end]), "\x00")
 }
 
-// checksumValid reports whether a header matches the MD5 digest stored at offset at. It zeroes that
-// field.
+// checksumValid reports whether a header matches the MD5 digest that it contains at the given
+// offset. It zeroes the digest field in head.
 func checksumValid(head []byte, at int) bool {
 	want := [md5.Size]byte(head[at:])
 	clear(head[at : at+md5.Size])
@@ -118,8 +118,9 @@ func readFull(from io.Reader, b []byte) error {
 	return err
 }
 
-// Extract writes the devices' data. Every cluster must appear exactly once, which also detects
-// truncation, since the archive has no end marker.
+// Extract writes the data of the archive's devices. It fails unless every cluster of every device
+// appears exactly once. The archive has no end marker, so this check is also how truncation is
+// detected.
 func (a *Archive) Extract(ctx context.Context) error {
 	head, buffer := make([]byte, extentHead), make([]byte, block)
 	for ctx.Err() == nil {

@@ -42,7 +42,9 @@ func TestAttachment(t *testing.T) {
 	}
 }
 
-// TestAttachmentOnBrokenReplicas checks that the checker also detects violations in this setup.
+// TestAttachmentOnBrokenReplicas checks that the consistency checker also detects violations when
+// it observes a real Attachment. The replicas in this test acknowledge writes without applying
+// them.
 func TestAttachmentOnBrokenReplicas(t *testing.T) {
 	for seed := range uint64(20) {
 		if err := newRealtimeFixture(t, seed, replica.Hooks{AckBeforeWrite: true}).runWithFaults(); err != nil {
@@ -52,8 +54,8 @@ func TestAttachmentOnBrokenReplicas(t *testing.T) {
 	t.Error("checker did not detect replicas that acknowledge writes without applying them")
 }
 
-// TestRollIntervalFollowsClusterSize checks that a volume that stays attached while its cluster
-// grows also rolls its generation less often.
+// TestRollIntervalFollowsClusterSize checks that a volume starts new generations less often as its
+// cluster grows, even if the volume stays attached throughout.
 func TestRollIntervalFollowsClusterSize(t *testing.T) {
 	w := newRealtimeFixture(t, 1, replica.Hooks{})
 	var every atomic.Int64
@@ -76,8 +78,8 @@ func TestRollIntervalFollowsClusterSize(t *testing.T) {
 	every.Store(int64(time.Hour))
 	before := generation()
 	writes(1000)
-	// Allow one roll, which may have been due when the interval changed. Only the rolls after it
-	// use the new interval.
+	// Allow one new generation, because it may already have been due when the interval changed.
+	// Only later generations use the new interval.
 	if more := generation() - before; more > 1 {
 		t.Errorf("generation advanced %d times with an interval of an hour, want at most 1", more)
 	}
@@ -121,7 +123,8 @@ type realtimeFixture struct {
 	records *storetest.Records
 	hosts   []*host
 	primary int // primary is the number of the current attachment.
-	// every returns the current roll interval. Nil means rollEvery.
+	// every returns the current interval between new generations. If it is nil, the constant
+	// rollEvery is used.
 	every func() time.Duration
 
 	mu      sync.Mutex

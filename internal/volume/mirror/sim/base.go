@@ -17,7 +17,8 @@ import (
 const (
 	imageID   = "image"
 	imageFile = "/image"
-	// imageSectors is smaller than the volume, whose remaining sectors are zero.
+	// imageSectors is the size of the base image in sectors. The image is smaller than the volume,
+	// and the volume's remaining sectors are zero.
 	imageSectors = sectors - 5
 )
 

@@ -60,15 +60,15 @@ type clientOp struct {
 	got []value
 	// ignore is set for a read without a response, which carries no information.
 	ignore bool
-	// durable applies to a flush. It holds the values that each sector could have if the flush
-	// completed and all power failed immediately afterwards.
+	// durable is set only for a flush operation. For each sector, it holds the values that the
+	// sector could have if the flush completed and all servers lost power immediately afterwards.
 	durable []map[value]bool
 }
 
 // NewChecker returns a Checker for a zero-filled volume with the given number of sectors.
 func NewChecker(sectors int) *Checker { return &Checker{sectors: sectors} }
 
-// Write records the call of a write of v to sectors [first, first+count).
+// Write records the start of a write of the value v to the sectors [first, first+count).
 func (c *Checker) Write(primary, first, count int, v value, fua bool) opID {
 	return c.call(&clientOp{primary: primary, write: true, value: v, first: first, count: count, fua: fua})
 }
@@ -98,9 +98,9 @@ func (c *Checker) Answered(id opID, got []value) {
 	c.log = append(c.log, entry{kind: answered, op: o})
 }
 
-// PrimaryOver records that another primary has started serving. The former primary's pending
-// operations took effect before this point, or never will. An operation that never completes needs
-// no entry of its own.
+// PrimaryOver records that the given primary has been replaced by another, which has started
+// serving. Each of the former primary's pending operations either took effect before this point or
+// never will. The caller therefore need not record anything for an operation that never completes.
 func (c *Checker) PrimaryOver(primary int) {
 	c.log = append(c.log, entry{kind: primaryOver, primary: primary})
 }
@@ -247,11 +247,12 @@ type pendingOp struct {
 	primary int
 	write   bool
 	value   value
-	// since collects the values written since this operation was called. When a FUA write
-	// completes, they become the sector's durable values.
+	// since collects the values that were written to the sector after this operation started. If
+	// the operation is a FUA write, then on its completion these become the values that the sector
+	// can hold after a power failure.
 	since map[value]bool
-	// over is set if the operation's primary has ended, so it has already taken effect or never
-	// will.
+	// over is true if the primary that issued the operation has ended. The operation has then
+	// either taken effect already or never will.
 	over bool
 }
 
@@ -356,7 +357,7 @@ func (s *sector) possible() map[value]bool {
 	return vs
 }
 
-// pendingValues returns v and the values with which other pending writes may overwrite it.
+// pendingValues returns v and the values of all pending writes that could still overwrite it.
 func (s *sector) pendingValues(v value) map[value]bool {
 	vs := map[value]bool{v: true}
 	for i := range s.pending {
@@ -367,7 +368,8 @@ func (s *sector) pendingValues(v value) map[value]bool {
 	return vs
 }
 
-// drop frees the slots of operations that will never complete.
+// drop removes the given primary's pending operations, which will never complete, so that their
+// slots can be reused.
 func (s *sector) drop(primary int) {
 	for i := range s.pending {
 		if s.used&(1<<i) == 0 || s.pending[i].primary != primary || !s.pending[i].over {

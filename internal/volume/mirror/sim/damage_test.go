@@ -61,8 +61,9 @@ func (w *world) scrub() *argonv1.Scrub {
 	return w.catalog.volume.GetScrub()
 }
 
-// rotSnapshot corrupts one byte on the server's disk. The byte belongs to the snapshot with ID of
-// and, unless notOf is 0, does not belong to the snapshot with ID notOf.
+// rotSnapshot corrupts one byte of snapshot data on the server's disk. The first ID argument
+// selects the snapshot that contains the byte. The second, unless it is 0, selects a snapshot that
+// must not share that byte.
 func (s *server) rotSnapshot(t *testing.T, of, notOf uint32) {
 	t.Helper()
 	dir := fmt.Sprintf("/volumes/%s/%d", volumeID, s.number)
@@ -108,7 +109,8 @@ func TestScrubRepairsSnapshots(t *testing.T) {
 	}{
 		{name: "older snapshot", scrubbed: true, of: 1, notOf: 2, repaired: 1},
 		{name: "newer snapshot", scrubbed: true, of: 2, repaired: 1},
-		// The volume is repaired with a write, which leaves the snapshot's block unchanged.
+		// The scrub repairs the volume with an ordinary write, which leaves the snapshot's block
+		// unchanged. The snapshot therefore needs a second repair.
 		{name: "block shared with the volume", scrubbed: true, shared: true, of: 2, repaired: 2},
 		{name: "no recorded checksum", of: 1, notOf: 2, unclear: 1},
 	} {

@@ -20,7 +20,8 @@ func (s *server) siblingDisk() *server {
 }
 
 // killDisk makes every read, write and sync fail for a while, provided that another in-sync replica
-// is intact. Unlike with breakDisk, the replica cannot persist its failure.
+// is intact. The replica therefore cannot record the failure on its disk, as it can after
+// breakDisk.
 func (s *server) killDisk() bool {
 	if s.siblingDisk() == nil || !s.up || s.dead || s.diskBroken || !s.w.hasOtherIntactReplica(s) {
 		return false

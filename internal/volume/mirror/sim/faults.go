@@ -128,7 +128,7 @@ func (w *world) detach() {
 	h.do(h.core.Detach)
 }
 
-// keepAttached reattaches the volume whenever it has no live primary.
+// keepAttached attaches the volume again whenever no running primary serves it.
 func (w *world) keepAttached() {
 	w.after(w.between(100*time.Millisecond, time.Second), func() {
 		if w.current == nil || !w.current.alive() {
@@ -159,7 +159,7 @@ func (w *world) ended(h *primary, _ error) {
 	}
 }
 
-// deposed reports whether a newer primary has served.
+// deposed reports whether a primary newer than h has started serving requests.
 func (w *world) deposed(h *primary) bool {
 	for _, other := range w.primaries {
 		if other.served && other.epoch > h.epoch {

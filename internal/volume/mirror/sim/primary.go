@@ -21,7 +21,8 @@ const (
 	depth      = 4
 )
 
-// rollEvery is short so that every run has generation rolls and rolls coincide with faults.
+// rollEvery is the interval between new generations. It is short so that every simulation run
+// starts new generations, some of them during faults.
 const rollEvery = 400 * time.Millisecond
 
 // primary is an attachment together with its client. It is the counterpart of mirror.Attachment in
@@ -251,9 +252,9 @@ func (h *primary) onComplete(q *request, err error) {
 			got = append(got, v)
 		}
 	}
-	// Do not check reads by a deposed primary, which may return stale data. In production, the
-	// server's lease stops such a primary from running alongside the new one. The volume protocol
-	// does not.
+	// Do not check reads by a deposed primary, which may return stale data. The volume protocol
+	// does not prevent such reads. In production, the server's lease does, because it stops the old
+	// primary from running alongside the new one.
 	if !q.read || !h.w.deposed(h) {
 		h.w.checker.Answered(q.id, got)
 	}

@@ -20,8 +20,8 @@ const (
 	maxSectors = sectors + 16
 	// maxSnapshots is the maximum number of snapshots of a volume.
 	maxSnapshots = 4
-	// operators is the ID under which the checker records operator actions, in place of the number
-	// of a primary.
+	// operators is a pseudo primary number. The checker identifies each operation by its primary,
+	// and uses this number for an operator's actions.
 	operators = 0
 )
 

@@ -58,7 +58,8 @@ func (w *world) build(replicas int) error {
 		v.Base = &argonv1.Base{ImageId: imageID}
 		w.after(w.between(0, 2*w.opts.Length), w.requestFlatten)
 	}
-	// There is one more server than replicas, because a primary need not have a local replica.
+	// Create one more server than there are replicas, so that the primary can also run on a server
+	// without a replica.
 	for n := 1; n <= replicas+1; n++ {
 		s := newServer(w, n)
 		if w.twoDisks && n == 2 {

@@ -42,8 +42,8 @@ type server struct {
 	lostPower bool
 	// diskBroken is true if a fault was injected that the replica must detect (I8).
 	diskBroken bool
-	// dead is true while the disk fails all I/O. refused is true once the dead disk has actually
-	// failed a request.
+	// dead is true while the disk fails all I/O. refused becomes true once a request has actually
+	// reached the dead disk and failed.
 	dead, refused bool
 	// hangs is true while the disk is unresponsive. waiting holds the requests that have arrived
 	// during the hang.

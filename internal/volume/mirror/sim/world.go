@@ -18,7 +18,7 @@ type Options struct {
 	Seed uint64
 	// Length is the simulated time during which faults are injected. The default is 20 s.
 	Length time.Duration
-	// Break and Hooks disable protocol rules in the primary and in the replicas, respectively.
+	// Break disables protocol rules in the primary, and Hooks disables them in the replicas.
 	Break mirror.Breakage
 	Hooks replica.Hooks
 	// BreakLate injects a bug: a replica that is created while the volume is in use claims to be a
@@ -61,8 +61,8 @@ type world struct {
 	primaries []*primary
 	current   *primary
 	quiet     bool // fault injection has stopped
-	// kept holds the expected contents of the requested snapshots. rollback holds the writes that
-	// represent the rollback in progress in the checker.
+	// kept holds the expected contents of the requested snapshots. The checker models a rollback as
+	// writes, and the rollback field holds their IDs while one is in progress.
 	kept     map[uint32]*savedSnapshot
 	rollback []opID
 	// retireReplicas enables occasional replica retirement.
@@ -185,9 +185,9 @@ type catalog struct {
 
 const catalogPause = 200 * time.Millisecond
 
-// update changes the record with the semantics of mirror.Catalog: it retries until the outcome is
-// known, for as long as alive returns true. A response may be lost after the change has been
-// committed.
+// update changes the volume's record with the semantics of mirror.Catalog: it retries until the
+// outcome is known, or until the alive callback returns false. The simulation may lose a response
+// after the change has been committed.
 func (c *catalog) update(alive func() bool, change func(*argonv1.Volume) error, then func(*argonv1.Volume, error)) {
 	w := c.w
 	w.after(w.between(time.Millisecond, 30*time.Millisecond), func() {

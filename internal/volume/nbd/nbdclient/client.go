@@ -25,7 +25,7 @@ import (
 type Options struct {
 	// Export is the export name. The empty name selects the server's default.
 	Export string
-	// Simple disables structured replies, and therefore Status.
+	// Simple disables structured replies. Client.Status needs them, so it is then unavailable.
 	Simple bool
 	// OldHandshake uses NBD_OPT_EXPORT_NAME alone, which implies Simple.
 	OldHandshake bool
@@ -121,8 +121,9 @@ func DialURI(ctx context.Context, uri string) (*Client, error) {
 	return Dial(ctx, u.Query().Get("socket"), Options{Export: strings.TrimPrefix(u.Path, "/")})
 }
 
-// DialFile performs the handshake and returns the connection as a file, for another user such as
-// the kernel to take over. It also returns the size and flags that the server announced.
+// DialFile performs the handshake and returns the connection as a file, so that other code, such as
+// the kernel's NBD driver, can take it over. It also returns the size and flags that the server
+// announced.
 func DialFile(ctx context.Context, path string, opts Options) (conn *os.File, size int64, flags uint16, err error) {
 	c, err := connect(ctx, path, opts)
 	if err != nil {

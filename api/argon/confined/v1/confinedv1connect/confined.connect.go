@@ -102,11 +102,12 @@ type ConfinedServiceClient interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter sets the ID and the reporting server of each event.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
-	// StartAppEtcd asks a voter to start the app etcd for an app that is assigned to the caller.
+	// StartAppEtcd asks a voter to start the etcd cluster that stores app data, which is separate
+	// from the catalog. The request is made for an app that is assigned to the caller.
 	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
-	// RenewLease renews the etcd lease that holds the caller's lease record.
+	// RenewLease renews the etcd lease to which the caller's lease record is attached.
 	RenewLease(context.Context) *connect.BidiStreamForClient[v1.RenewLeaseRequest, v1.RenewLeaseResponse]
 }
 
@@ -309,11 +310,12 @@ type ConfinedServiceHandler interface {
 	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
 	// AppendEvents stores events. The voter sets the ID and the reporting server of each event.
 	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
-	// StartAppEtcd asks a voter to start the app etcd for an app that is assigned to the caller.
+	// StartAppEtcd asks a voter to start the etcd cluster that stores app data, which is separate
+	// from the catalog. The request is made for an app that is assigned to the caller.
 	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
 	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
-	// RenewLease renews the etcd lease that holds the caller's lease record.
+	// RenewLease renews the etcd lease to which the caller's lease record is attached.
 	RenewLease(context.Context, *connect.BidiStream[v1.RenewLeaseRequest, v1.RenewLeaseResponse]) error
 }
 
