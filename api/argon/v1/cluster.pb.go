@@ -125,7 +125,9 @@ type Cluster struct {
 	CaRotation *CaRotation `protobuf:"bytes,51,opt,name=ca_rotation,json=caRotation,proto3" json:"ca_rotation,omitempty"`
 	// The servers that relay the catalog to others on behalf of the voters. The leader chooses them. A
 	// cluster of fewer than a few hundred servers has none.
-	RelayIds      []string `protobuf:"bytes,60,rep,name=relay_ids,json=relayIds,proto3" json:"relay_ids,omitempty"`
+	RelayIds []string `protobuf:"bytes,60,rep,name=relay_ids,json=relayIds,proto3" json:"relay_ids,omitempty"`
+	// When an operator suspended fencing and failover. Unset while high availability is active.
+	HaPaused      *timestamppb.Timestamp `protobuf:"bytes,61,opt,name=ha_paused,json=haPaused,proto3" json:"ha_paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +284,13 @@ func (x *Cluster) GetCaRotation() *CaRotation {
 func (x *Cluster) GetRelayIds() []string {
 	if x != nil {
 		return x.RelayIds
+	}
+	return nil
+}
+
+func (x *Cluster) GetHaPaused() *timestamppb.Timestamp {
+	if x != nil {
+		return x.HaPaused
 	}
 	return nil
 }
@@ -880,7 +889,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc1\x06\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfa\x06\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -901,7 +910,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x13rebalance_requested\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\x12rebalanceRequested\x125\n" +
 	"\vca_rotation\x183 \x01(\v2\x14.argon.v1.CaRotationR\n" +
 	"caRotation\x12\x1b\n" +
-	"\trelay_ids\x18< \x03(\tR\brelayIds\"\x97\x01\n" +
+	"\trelay_ids\x18< \x03(\tR\brelayIds\x127\n" +
+	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\"\x97\x01\n" +
 	"\n" +
 	"CaRotation\x124\n" +
 	"\astarted\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x127\n" +
@@ -996,25 +1006,26 @@ var file_argon_v1_cluster_proto_depIdxs = []int32{
 	9,  // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
 	8,  // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
 	2,  // 5: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
-	8,  // 6: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
-	4,  // 7: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
-	10, // 8: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
-	10, // 9: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
-	10, // 10: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
-	10, // 11: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
-	0,  // 12: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	11, // 13: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
-	8,  // 14: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
-	8,  // 15: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	12, // 16: argon.v1.Token.roles:type_name -> argon.v1.Role
-	8,  // 17: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	8,  // 18: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	8,  // 19: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	8,  // 6: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
+	8,  // 7: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	4,  // 8: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
+	10, // 9: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
+	10, // 10: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
+	10, // 11: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
+	10, // 12: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
+	0,  // 13: argon.v1.Settings.balance:type_name -> argon.v1.Balance
+	11, // 14: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
+	8,  // 15: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
+	8,  // 16: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	12, // 17: argon.v1.Token.roles:type_name -> argon.v1.Role
+	8,  // 18: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	8,  // 19: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	8,  // 20: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }

@@ -831,6 +831,9 @@ const (
 	FailoverPolicy_FAILOVER_POLICY_RESTART FailoverPolicy = 1
 	// Resume memory and disks from the last checkpoint. All later changes are lost.
 	FailoverPolicy_FAILOVER_POLICY_RESUME FailoverPolicy = 2
+	// Never fence the machine, and never start it on another server unless an operator confirms that
+	// its server is powered off.
+	FailoverPolicy_FAILOVER_POLICY_STAY FailoverPolicy = 3
 )
 
 // Enum value maps for FailoverPolicy.
@@ -839,11 +842,13 @@ var (
 		0: "FAILOVER_POLICY_UNSPECIFIED",
 		1: "FAILOVER_POLICY_RESTART",
 		2: "FAILOVER_POLICY_RESUME",
+		3: "FAILOVER_POLICY_STAY",
 	}
 	FailoverPolicy_value = map[string]int32{
 		"FAILOVER_POLICY_UNSPECIFIED": 0,
 		"FAILOVER_POLICY_RESTART":     1,
 		"FAILOVER_POLICY_RESUME":      2,
+		"FAILOVER_POLICY_STAY":        3,
 	}
 )
 
@@ -1185,7 +1190,10 @@ type InstanceOf struct {
 	Run      uint32 `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
 	Attempts uint32 `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// The result of the task's last attempt. Unset if none has ended.
-	Result        *TaskResult `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
+	Result *TaskResult `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
+	// Set if several instances of the app may run at the same time, that is, if the app is not a
+	// singleton.
+	Concurrent    bool `protobuf:"varint,9,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1274,6 +1282,13 @@ func (x *InstanceOf) GetResult() *TaskResult {
 		return x.Result
 	}
 	return nil
+}
+
+func (x *InstanceOf) GetConcurrent() bool {
+	if x != nil {
+		return x.Concurrent
+	}
+	return false
 }
 
 // TaskResult is the outcome of a job's task.
@@ -2616,7 +2631,11 @@ type Assignment struct {
 	// console output.
 	LastServerId string `protobuf:"bytes,8,opt,name=last_server_id,json=lastServerId,proto3" json:"last_server_id,omitempty"`
 	// When an app instance was last restarted for rebalancing.
-	LastBalanced  *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_balanced,json=lastBalanced,proto3" json:"last_balanced,omitempty"`
+	LastBalanced *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_balanced,json=lastBalanced,proto3" json:"last_balanced,omitempty"`
+	// Set while the guest may keep running after its server's lease has expired, because its failover
+	// policy is STAY. The server sets the flag before it exempts the guest from fencing, and clears
+	// the flag after it has ended the exemption. The machine does not fail over while it is set.
+	Unfenced      bool `protobuf:"varint,10,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2712,6 +2731,13 @@ func (x *Assignment) GetLastBalanced() *timestamppb.Timestamp {
 		return x.LastBalanced
 	}
 	return nil
+}
+
+func (x *Assignment) GetUnfenced() bool {
+	if x != nil {
+		return x.Unfenced
+	}
+	return false
 }
 
 // Hardware is the current virtual hardware of a guest.
@@ -3640,7 +3666,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"clonedFrom\x125\n" +
 	"\vinstance_of\x18\a \x01(\v2\x14.argon.v1.InstanceOfR\n" +
 	"instanceOf\x12*\n" +
-	"\x04kind\x18\b \x01(\x0e2\x16.argon.v1.WorkloadKindR\x04kind\"\xe2\x01\n" +
+	"\x04kind\x18\b \x01(\x0e2\x16.argon.v1.WorkloadKindR\x04kind\"\x82\x02\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -3650,7 +3676,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tserver_id\x18\x05 \x01(\tR\bserverId\x12\x10\n" +
 	"\x03run\x18\x06 \x01(\rR\x03run\x12\x1a\n" +
 	"\battempts\x18\a \x01(\rR\battempts\x12,\n" +
-	"\x06result\x18\b \x01(\v2\x14.argon.v1.TaskResultR\x06result\"r\n" +
+	"\x06result\x18\b \x01(\v2\x14.argon.v1.TaskResultR\x06result\x12\x1e\n" +
+	"\n" +
+	"concurrent\x18\t \x01(\bR\n" +
+	"concurrent\"r\n" +
 	"\n" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
@@ -3772,7 +3801,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x1a\n" +
 	"\bverified\x18\x02 \x01(\bR\bverified\x12&\n" +
 	"\x0fboot_on_failure\x18\x03 \x01(\bR\rbootOnFailure\x12\x1b\n" +
-	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\x9b\x03\n" +
+	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xb7\x03\n" +
 	"\n" +
 	"Assignment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x14\n" +
@@ -3784,7 +3813,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x0elast_migration\x18\x06 \x01(\v2\x19.argon.v1.MigrationReportR\rlastMigration\x12;\n" +
 	"\x0factive_hardware\x18\a \x01(\v2\x12.argon.v1.HardwareR\x0eactiveHardware\x12$\n" +
 	"\x0elast_server_id\x18\b \x01(\tR\flastServerId\x12?\n" +
-	"\rlast_balanced\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\flastBalanced\"\xf4\x03\n" +
+	"\rlast_balanced\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\flastBalanced\x12\x1a\n" +
+	"\bunfenced\x18\n" +
+	" \x01(\bR\bunfenced\"\xf4\x03\n" +
 	"\bHardware\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x12\n" +
@@ -3944,11 +3975,12 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bFirmware\x12\x18\n" +
 	"\x14FIRMWARE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rFIRMWARE_BIOS\x10\x01\x12\x11\n" +
-	"\rFIRMWARE_UEFI\x10\x02*j\n" +
+	"\rFIRMWARE_UEFI\x10\x02*\x84\x01\n" +
 	"\x0eFailoverPolicy\x12\x1f\n" +
 	"\x1bFAILOVER_POLICY_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17FAILOVER_POLICY_RESTART\x10\x01\x12\x1a\n" +
-	"\x16FAILOVER_POLICY_RESUME\x10\x02*\x9b\x01\n" +
+	"\x16FAILOVER_POLICY_RESUME\x10\x02\x12\x18\n" +
+	"\x14FAILOVER_POLICY_STAY\x10\x03*\x9b\x01\n" +
 	"\fDesiredState\x12\x1d\n" +
 	"\x19DESIRED_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15DESIRED_STATE_RUNNING\x10\x01\x12\x19\n" +

@@ -391,7 +391,12 @@ type Server struct {
 	Roles []Role `protobuf:"varint,57,rep,packed,name=roles,proto3,enum=argon.v1.Role" json:"roles,omitempty"`
 	// The optional features that the server's host supports, as reported by the server itself.
 	// Capabilities affect placement and never grant a permission.
-	Capabilities  []Capability `protobuf:"varint,58,rep,packed,name=capabilities,proto3,enum=argon.v1.Capability" json:"capabilities,omitempty"`
+	Capabilities []Capability `protobuf:"varint,58,rep,packed,name=capabilities,proto3,enum=argon.v1.Capability" json:"capabilities,omitempty"`
+	// Set while all of the server's workloads may keep running after its lease has expired, because
+	// it is the only server or because high availability is paused. The server sets the flag before
+	// it suspends fencing, and clears the flag after it has restored fencing. None of its workloads
+	// fails over while the flag is set.
+	Unfenced      bool `protobuf:"varint,59,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -690,6 +695,13 @@ func (x *Server) GetCapabilities() []Capability {
 		return x.Capabilities
 	}
 	return nil
+}
+
+func (x *Server) GetUnfenced() bool {
+	if x != nil {
+		return x.Unfenced
+	}
+	return false
 }
 
 // HostNic is a NIC of a server's host.
@@ -1443,7 +1455,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\f\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9c\f\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -1488,7 +1500,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\tcpu_level\x186 \x01(\x0e2\x12.argon.v1.CpuLevelR\bcpuLevel\x12\x19\n" +
 	"\bcpu_name\x187 \x01(\tR\acpuName\x12$\n" +
 	"\x05roles\x189 \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\x128\n" +
-	"\fcapabilities\x18: \x03(\x0e2\x14.argon.v1.CapabilityR\fcapabilitiesJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"I\n" +
+	"\fcapabilities\x18: \x03(\x0e2\x14.argon.v1.CapabilityR\fcapabilities\x12\x1a\n" +
+	"\bunfenced\x18; \x01(\bR\bunfencedJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"I\n" +
 	"\aHostNic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12\x18\n" +

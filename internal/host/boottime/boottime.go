@@ -8,6 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// Forever is a deadline that never passes. It is far enough from the largest Duration that adding a
+// timeout to it cannot overflow.
+const Forever = time.Duration(1 << 62)
+
 // Now returns CLOCK_BOOTTIME, the time since the host booted. The clock cannot be set. Unlike the
 // monotonic clock it keeps running while the host is suspended, as the clocks of the other servers
 // do.
