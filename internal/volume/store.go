@@ -3,6 +3,7 @@ package volume
 import (
 	"context"
 	"errors"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -124,6 +125,14 @@ type Attachment interface {
 	Abandon()
 	// Status returns the status shown to operators.
 	Status() *argonv1.VolumeStatus
+}
+
+// Promiser is implemented by attachments that can rule out a takeover without the catalog.
+type Promiser interface {
+	// Promise returns nil if no other server can become the volume's primary until d after the call
+	// began. The duration is measured on other servers' clocks, so the caller must subtract a margin
+	// for clock drift. Promise does not wait for I/O or for the catalog.
+	Promise(ctx context.Context, d time.Duration) error
 }
 
 // Note is a message for operators about a volume. It is recorded as an event.

@@ -1,10 +1,14 @@
 package volume
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"sync"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	device "github.com/argon-cluster/argon/internal/volume"
 )
 
 const (
@@ -33,6 +37,33 @@ type Reconciler struct {
 // New returns a Reconciler with no attachments.
 func New(env reconcile.Env, jobs *reconcile.Runner, driver Driver) *Reconciler {
 	return &Reconciler{Env: env, jobs: jobs, driver: driver, volumes: map[string]*volume{}}
+}
+
+// Promise returns nil if no other server can become the volume's primary until d after the call
+// began; see device.Promiser. It fails unless the volume is attached on this server for a machine.
+// The error matches errors.ErrUnsupported if the volume's store cannot promise. The caller must not
+// hold a Pass.
+func (rc *Reconciler) Promise(ctx context.Context, volumeID string, d time.Duration) error {
+	attachment := rc.machineAttachment(volumeID)
+	if attachment == nil {
+		return fmt.Errorf("volume %s is not attached for a machine on this server", volumeID)
+	}
+	promiser, ok := attachment.Device().(device.Promiser)
+	if !ok {
+		return fmt.Errorf("request promises for volume %s: %w", volumeID, errors.ErrUnsupported)
+	}
+	return promiser.Promise(ctx, d)
+}
+
+// machineAttachment returns a volume's attachment if a machine on this server uses it, and nil
+// otherwise.
+func (rc *Reconciler) machineAttachment(volumeID string) Attachment {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	if v := rc.volumes[volumeID]; v != nil && v.attached.use == forMachine {
+		return v.attachment
+	}
+	return nil
 }
 
 // Guests describes the guests on this server during a pass. Both maps are keyed by machine ID.
