@@ -62,6 +62,24 @@ func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {
 	return x
 }
 
+// WhileLost makes the transaction fail with ErrConflict if the server has a lease, or if its record
+// does not have the given revision, which is 0 for a removed server. Every change that assumes that
+// a server's workloads are not running needs this condition, because a server that regains its
+// lease resumes them without writing their records. The server's record is compared because it can
+// exempt the workloads from fencing.
+func (x *Txn) WhileLost(serverID string, revision int64) *Txn {
+	lease := leasePrefix + serverID
+	if slices.ContainsFunc(x.changes, func(c change) bool { return c.key == lease }) {
+		return x
+	}
+	conflict := func(*mvccpb.KeyValue) error { return ErrConflict }
+	x.changes = append(x.changes, change{what: "server " + serverID, key: lease, guards: []guard{
+		{key: lease, refused: conflict},
+		{key: servers.key(serverID), revision: revision, refused: conflict},
+	}})
+	return x
+}
+
 // Empty reports whether there is nothing to commit.
 func (x *Txn) Empty() bool { return len(x.changes) == 0 && x.err == nil }
 

@@ -34,6 +34,16 @@ const (
 // followBackoff is the backoff between attempts to follow the catalog.
 var followBackoff = backoff.Exponential{Initial: 50 * time.Millisecond, Max: time.Second}
 
+// retryBackoff returns followBackoff, shortened as far as the cluster's size allows, because frozen
+// workloads wait for the view after an outage.
+func (v *View) retryBackoff() backoff.Exponential {
+	b := followBackoff
+	if st := v.State(); st != nil {
+		b.Max = min(b.Max, 250*time.Millisecond+time.Duration(st.Servers.Len())*time.Millisecond/2)
+	}
+	return b
+}
+
 // View maintains an up-to-date copy of the catalog for reconciliation loops. It is safe for
 // concurrent use.
 //
@@ -248,7 +258,7 @@ func (v *View) Run(ctx context.Context) error {
 			v.lastError = err.Error()
 			v.log.Warn("cannot follow the catalog (watch failed); retrying", "err", err)
 		}
-		if err := followBackoff.Wait(ctx, failures); err != nil {
+		if err := v.retryBackoff().Wait(ctx, failures); err != nil {
 			return nil
 		}
 	}

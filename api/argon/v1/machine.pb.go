@@ -3400,7 +3400,9 @@ type MachineStatus struct {
 	// For an app instance with a health check: the last probe failed.
 	Unhealthy bool `protobuf:"varint,12,opt,name=unhealthy,proto3" json:"unhealthy,omitempty"`
 	// The size of each disk as it was last announced to the running guest.
-	DiskSizes     []*DiskSize `protobuf:"bytes,20,rep,name=disk_sizes,json=diskSizes,proto3" json:"disk_sizes,omitempty"`
+	DiskSizes []*DiskSize `protobuf:"bytes,20,rep,name=disk_sizes,json=diskSizes,proto3" json:"disk_sizes,omitempty"`
+	// Set while the machine is pending on a lost server, which may still have its frozen guest.
+	BeforeLoss    *ReportedState `protobuf:"bytes,21,opt,name=before_loss,json=beforeLoss,proto3" json:"before_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3526,6 +3528,75 @@ func (x *MachineStatus) GetDiskSizes() []*DiskSize {
 	return nil
 }
 
+func (x *MachineStatus) GetBeforeLoss() *ReportedState {
+	if x != nil {
+		return x.BeforeLoss
+	}
+	return nil
+}
+
+// ReportedState is the state that a server last reported for a machine.
+type ReportedState struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	State MachineState           `protobuf:"varint,1,opt,name=state,proto3,enum=argon.v1.MachineState" json:"state,omitempty"`
+	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
+	// For an app instance with a health check: the last probe failed.
+	Unhealthy     bool `protobuf:"varint,3,opt,name=unhealthy,proto3" json:"unhealthy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportedState) Reset() {
+	*x = ReportedState{}
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportedState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportedState) ProtoMessage() {}
+
+func (x *ReportedState) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportedState.ProtoReflect.Descriptor instead.
+func (*ReportedState) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ReportedState) GetState() MachineState {
+	if x != nil {
+		return x.State
+	}
+	return MachineState_MACHINE_STATE_UNSPECIFIED
+}
+
+func (x *ReportedState) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *ReportedState) GetUnhealthy() bool {
+	if x != nil {
+		return x.Unhealthy
+	}
+	return false
+}
+
 // DiskSize is the result of announcing a volume's size to the guest that uses the volume.
 type DiskSize struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -3539,7 +3610,7 @@ type DiskSize struct {
 
 func (x *DiskSize) Reset() {
 	*x = DiskSize{}
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3622,7 @@ func (x *DiskSize) String() string {
 func (*DiskSize) ProtoMessage() {}
 
 func (x *DiskSize) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3635,7 @@ func (x *DiskSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskSize.ProtoReflect.Descriptor instead.
 func (*DiskSize) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DiskSize) GetVolumeId() string {
@@ -3600,7 +3671,7 @@ type GuestInfo struct {
 
 func (x *GuestInfo) Reset() {
 	*x = GuestInfo{}
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3612,7 +3683,7 @@ func (x *GuestInfo) String() string {
 func (*GuestInfo) ProtoMessage() {}
 
 func (x *GuestInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3625,7 +3696,7 @@ func (x *GuestInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestInfo.ProtoReflect.Descriptor instead.
 func (*GuestInfo) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GuestInfo) GetHostname() string {
@@ -3874,7 +3945,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\aresumed\x12\x1c\n" +
 	"\tcancelled\x18\v \x01(\bR\tcancelled\x12;\n" +
 	"\vdrain_since\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"drainSince\"\xf9\x03\n" +
+	"drainSince\"\xb3\x04\n" +
 	"\rMachineStatus\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x14\n" +
@@ -3890,7 +3961,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x0edevices_detail\x18\v \x01(\tR\rdevicesDetail\x12\x1c\n" +
 	"\tunhealthy\x18\f \x01(\bR\tunhealthy\x121\n" +
 	"\n" +
-	"disk_sizes\x18\x14 \x03(\v2\x12.argon.v1.DiskSizeR\tdiskSizes\"\\\n" +
+	"disk_sizes\x18\x14 \x03(\v2\x12.argon.v1.DiskSizeR\tdiskSizes\x128\n" +
+	"\vbefore_loss\x18\x15 \x01(\v2\x17.argon.v1.ReportedStateR\n" +
+	"beforeLoss\"\x8d\x01\n" +
+	"\rReportedState\x12,\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x120\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1c\n" +
+	"\tunhealthy\x18\x03 \x01(\bR\tunhealthy\"\\\n" +
 	"\bDiskSize\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
 	"\n" +
@@ -4016,7 +4093,7 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
 	(VideoModel)(0),               // 1: argon.v1.VideoModel
@@ -4060,16 +4137,17 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(*MigrationProgress)(nil),     // 39: argon.v1.MigrationProgress
 	(*MigrationReport)(nil),       // 40: argon.v1.MigrationReport
 	(*MachineStatus)(nil),         // 41: argon.v1.MachineStatus
-	(*DiskSize)(nil),              // 42: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 43: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 44: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
-	(Acceleration)(0),             // 46: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
-	(CpuLevel)(0),                 // 48: argon.v1.CpuLevel
+	(*ReportedState)(nil),         // 42: argon.v1.ReportedState
+	(*DiskSize)(nil),              // 43: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 44: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 45: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 46: google.protobuf.Timestamp
+	(Acceleration)(0),             // 47: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 48: google.protobuf.Duration
+	(CpuLevel)(0),                 // 49: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	44, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	45, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	22, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
 	32, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
 	34, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
@@ -4077,16 +4155,16 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	20, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
 	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
 	21, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	45, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	46, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
 	30, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
 	29, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	46, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	47, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
 	14, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
 	28, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
 	31, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
 	15, // 15: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.FailoverPolicy
-	47, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	47, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	48, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	48, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
 	24, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
 	13, // 19: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
 	12, // 20: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
@@ -4105,7 +4183,7 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	26, // 33: argon.v1.Container.mounts:type_name -> argon.v1.Mount
 	27, // 34: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
 	25, // 35: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	47, // 36: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	48, // 36: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
 	16, // 37: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
 	33, // 38: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
 	11, // 39: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
@@ -4113,34 +4191,37 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	38, // 41: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
 	40, // 42: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
 	35, // 43: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	45, // 44: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	46, // 44: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
 	36, // 45: argon.v1.Hardware.disks:type_name -> argon.v1.Device
 	36, // 46: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	48, // 47: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	49, // 47: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
 	11, // 48: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	45, // 49: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	46, // 49: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
 	17, // 50: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	45, // 51: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	45, // 52: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	46, // 51: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	46, // 52: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
 	39, // 53: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	47, // 54: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	45, // 55: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	45, // 56: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	48, // 54: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	46, // 55: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	46, // 56: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
 	39, // 57: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	47, // 58: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	45, // 59: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	45, // 60: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	45, // 61: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	48, // 58: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	46, // 59: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	46, // 60: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	46, // 61: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
 	18, // 62: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	45, // 63: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	46, // 64: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	43, // 65: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	42, // 66: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	67, // [67:67] is the sub-list for method output_type
-	67, // [67:67] is the sub-list for method input_type
-	67, // [67:67] is the sub-list for extension type_name
-	67, // [67:67] is the sub-list for extension extendee
-	0,  // [0:67] is the sub-list for field type_name
+	46, // 63: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	47, // 64: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	44, // 65: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	43, // 66: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	42, // 67: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
+	18, // 68: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	46, // 69: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	70, // [70:70] is the sub-list for method output_type
+	70, // [70:70] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -4156,7 +4237,7 @@ func file_argon_v1_machine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
 			NumEnums:      19,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

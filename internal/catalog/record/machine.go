@@ -1,6 +1,8 @@
 package record
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -52,6 +54,18 @@ func GuestIn(s argonv1.MachineState) bool {
 
 // HasGuest reports whether a machine has a guest on its assigned server, even a paused one.
 func HasGuest(m *argonv1.Machine) bool { return GuestIn(m.GetStatus().GetState()) && observedNow(m) }
+
+// ReportedStatus returns a machine's status without the pending state that the controller set when
+// the machine's server was lost. The caller must not modify the result.
+func ReportedStatus(m *argonv1.Machine) *argonv1.MachineStatus {
+	before := m.GetStatus().GetBeforeLoss()
+	if before == nil {
+		return m.GetStatus()
+	}
+	s := proto.CloneOf(m.GetStatus())
+	s.State, s.Since, s.Unhealthy, s.BeforeLoss = before.GetState(), before.GetSince(), before.GetUnhealthy(), nil
+	return s
+}
 
 // Arrived reports whether a machine has finished starting on its assigned server: it has a running
 // or paused guest, or it failed to start.
