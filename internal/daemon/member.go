@@ -10,6 +10,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/control/clustershutdown"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/keyrotation"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
@@ -137,6 +138,9 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	g.Go(func() error { return s.member.Issuer.RunCARotation(ctx, m.view) })
 	g.Go(func() error { return s.member.Discovery.IntroduceToLostServers(ctx, m.view) })
 	g.Go(func() error { return rotator.Run(ctx) })
+	g.Go(func() error {
+		return clustershutdown.Leader{ServerID: s.member.ID(), Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx)
+	})
 	g.Go(func() error {
 		return controller.Run(ctx, controller.Options{
 			ServerID: s.member.ID(), Store: s.member.Store(), Observer: m.observer,

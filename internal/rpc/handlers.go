@@ -164,6 +164,14 @@ func (h clusterHandler) RunBalance(ctx context.Context, req *connect.Request[arg
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RunBalance)
 }
 
+func (h clusterHandler) ShutDownCluster(ctx context.Context, req *connect.Request[argonv1.ShutDownClusterRequest]) (*connect.Response[argonv1.ShutDownClusterResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ShutDownCluster)
+}
+
+func (h clusterHandler) CancelClusterShutdown(ctx context.Context, req *connect.Request[argonv1.CancelClusterShutdownRequest]) (*connect.Response[argonv1.CancelClusterShutdownResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.CancelClusterShutdown)
+}
+
 func (h clusterHandler) BackupCluster(ctx context.Context, req *connect.Request[argonv1.BackupClusterRequest], stream *connect.ServerStream[argonv1.BackupClusterResponse]) error {
 	return serverStream(ctx, req, stream, h.api.cluster, clusterops.Cluster.BackupCluster)
 }

@@ -25,6 +25,63 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ShutdownPhase is the stage of a cluster shutdown.
+type ShutdownPhase int32
+
+const (
+	ShutdownPhase_SHUTDOWN_PHASE_UNSPECIFIED ShutdownPhase = 0
+	// Workloads are stopping, lowest priority first.
+	ShutdownPhase_SHUTDOWN_PHASE_STOPPING ShutdownPhase = 1
+	// No workload runs on a reachable server. The servers can be powered off.
+	ShutdownPhase_SHUTDOWN_PHASE_STOPPED ShutdownPhase = 2
+	// The shutdown was canceled or the servers have restarted. Workloads are starting, highest
+	// priority first.
+	ShutdownPhase_SHUTDOWN_PHASE_STARTING ShutdownPhase = 3
+)
+
+// Enum value maps for ShutdownPhase.
+var (
+	ShutdownPhase_name = map[int32]string{
+		0: "SHUTDOWN_PHASE_UNSPECIFIED",
+		1: "SHUTDOWN_PHASE_STOPPING",
+		2: "SHUTDOWN_PHASE_STOPPED",
+		3: "SHUTDOWN_PHASE_STARTING",
+	}
+	ShutdownPhase_value = map[string]int32{
+		"SHUTDOWN_PHASE_UNSPECIFIED": 0,
+		"SHUTDOWN_PHASE_STOPPING":    1,
+		"SHUTDOWN_PHASE_STOPPED":     2,
+		"SHUTDOWN_PHASE_STARTING":    3,
+	}
+)
+
+func (x ShutdownPhase) Enum() *ShutdownPhase {
+	p := new(ShutdownPhase)
+	*p = x
+	return p
+}
+
+func (x ShutdownPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ShutdownPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (ShutdownPhase) Type() protoreflect.EnumType {
+	return &file_argon_v1_cluster_proto_enumTypes[0]
+}
+
+func (x ShutdownPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ShutdownPhase.Descriptor instead.
+func (ShutdownPhase) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
 type Balance int32
 
 const (
@@ -65,11 +122,11 @@ func (x Balance) String() string {
 }
 
 func (Balance) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_cluster_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_cluster_proto_enumTypes[1].Descriptor()
 }
 
 func (Balance) Type() protoreflect.EnumType {
-	return &file_argon_v1_cluster_proto_enumTypes[0]
+	return &file_argon_v1_cluster_proto_enumTypes[1]
 }
 
 func (x Balance) Number() protoreflect.EnumNumber {
@@ -78,7 +135,7 @@ func (x Balance) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Balance.Descriptor instead.
 func (Balance) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
 // Cluster is the singleton record that describes the cluster. It is written by init.
@@ -121,6 +178,8 @@ type Cluster struct {
 	// The time at which a one-time rebalance was requested. Such a rebalance makes all proposed moves
 	// regardless of the settings. Unset if none is in progress.
 	RebalanceRequested *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=rebalance_requested,json=rebalanceRequested,proto3" json:"rebalance_requested,omitempty"`
+	// The cluster shutdown in progress, if any.
+	Shutdown *ClusterShutdown `protobuf:"bytes,70,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// The CA rotation in progress, if any.
 	CaRotation *CaRotation `protobuf:"bytes,51,opt,name=ca_rotation,json=caRotation,proto3" json:"ca_rotation,omitempty"`
 	// The servers that relay the catalog to others on behalf of the voters. The leader chooses them. A
@@ -274,6 +333,13 @@ func (x *Cluster) GetRebalanceRequested() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Cluster) GetShutdown() *ClusterShutdown {
+	if x != nil {
+		return x.Shutdown
+	}
+	return nil
+}
+
 func (x *Cluster) GetCaRotation() *CaRotation {
 	if x != nil {
 		return x.CaRotation
@@ -295,6 +361,79 @@ func (x *Cluster) GetHaPaused() *timestamppb.Timestamp {
 	return nil
 }
 
+// ClusterShutdown keeps workloads stopped without changing their desired state. The leader advances
+// it, and deletes it once all workloads may run again.
+type ClusterShutdown struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unique to each request.
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
+	Phase ShutdownPhase          `protobuf:"varint,3,opt,name=phase,proto3,enum=argon.v1.ShutdownPhase" json:"phase,omitempty"`
+	// Workloads of this priority and lower must not run. The value rises while workloads are
+	// stopping, and falls while they are starting.
+	Priority      Priority `protobuf:"varint,4,opt,name=priority,proto3,enum=argon.v1.Priority" json:"priority,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterShutdown) Reset() {
+	*x = ClusterShutdown{}
+	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterShutdown) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterShutdown) ProtoMessage() {}
+
+func (x *ClusterShutdown) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterShutdown.ProtoReflect.Descriptor instead.
+func (*ClusterShutdown) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ClusterShutdown) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ClusterShutdown) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *ClusterShutdown) GetPhase() ShutdownPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return ShutdownPhase_SHUTDOWN_PHASE_UNSPECIFIED
+}
+
+func (x *ClusterShutdown) GetPriority() Priority {
+	if x != nil {
+		return x.Priority
+	}
+	return Priority_PRIORITY_UNSPECIFIED
+}
+
 // CaRotation is a period during which two CAs are trusted.
 type CaRotation struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -309,7 +448,7 @@ type CaRotation struct {
 
 func (x *CaRotation) Reset() {
 	*x = CaRotation{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	mi := &file_argon_v1_cluster_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -321,7 +460,7 @@ func (x *CaRotation) String() string {
 func (*CaRotation) ProtoMessage() {}
 
 func (x *CaRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	mi := &file_argon_v1_cluster_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -334,7 +473,7 @@ func (x *CaRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CaRotation.ProtoReflect.Descriptor instead.
 func (*CaRotation) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CaRotation) GetStarted() *timestamppb.Timestamp {
@@ -369,7 +508,7 @@ type AppEtcd struct {
 
 func (x *AppEtcd) Reset() {
 	*x = AppEtcd{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[2]
+	mi := &file_argon_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +520,7 @@ func (x *AppEtcd) String() string {
 func (*AppEtcd) ProtoMessage() {}
 
 func (x *AppEtcd) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[2]
+	mi := &file_argon_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +533,7 @@ func (x *AppEtcd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppEtcd.ProtoReflect.Descriptor instead.
 func (*AppEtcd) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AppEtcd) GetId() string {
@@ -426,7 +565,7 @@ type AppEtcdMember struct {
 
 func (x *AppEtcdMember) Reset() {
 	*x = AppEtcdMember{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[3]
+	mi := &file_argon_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -438,7 +577,7 @@ func (x *AppEtcdMember) String() string {
 func (*AppEtcdMember) ProtoMessage() {}
 
 func (x *AppEtcdMember) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[3]
+	mi := &file_argon_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -451,7 +590,7 @@ func (x *AppEtcdMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppEtcdMember.ProtoReflect.Descriptor instead.
 func (*AppEtcdMember) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AppEtcdMember) GetServerId() string {
@@ -518,7 +657,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[4]
+	mi := &file_argon_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +669,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[4]
+	mi := &file_argon_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +682,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Settings) GetLease() *durationpb.Duration {
@@ -668,7 +807,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[5]
+	mi := &file_argon_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -680,7 +819,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[5]
+	mi := &file_argon_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -693,7 +832,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Token) GetId() string {
@@ -787,7 +926,7 @@ type ClientCertificate struct {
 
 func (x *ClientCertificate) Reset() {
 	*x = ClientCertificate{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[6]
+	mi := &file_argon_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -799,7 +938,7 @@ func (x *ClientCertificate) String() string {
 func (*ClientCertificate) ProtoMessage() {}
 
 func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[6]
+	mi := &file_argon_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -812,7 +951,7 @@ func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientCertificate.ProtoReflect.Descriptor instead.
 func (*ClientCertificate) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ClientCertificate) GetSerial() string {
@@ -889,7 +1028,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfa\x06\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\a\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -908,10 +1047,16 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x18forgotten_secret_key_ids\x18\x16 \x03(\tR\x15forgottenSecretKeyIds\x12.\n" +
 	"\aapps_ca\x18\x17 \x01(\v2\x15.argon.v1.SecretValueR\x06appsCa\x12K\n" +
 	"\x13rebalance_requested\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\x12rebalanceRequested\x125\n" +
+	"\bshutdown\x18F \x01(\v2\x19.argon.v1.ClusterShutdownR\bshutdown\x125\n" +
 	"\vca_rotation\x183 \x01(\v2\x14.argon.v1.CaRotationR\n" +
 	"caRotation\x12\x1b\n" +
 	"\trelay_ids\x18< \x03(\tR\brelayIds\x127\n" +
-	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\"\x97\x01\n" +
+	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\"\xb2\x01\n" +
+	"\x0fClusterShutdown\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
+	"\x05phase\x18\x03 \x01(\x0e2\x17.argon.v1.ShutdownPhaseR\x05phase\x12.\n" +
+	"\bpriority\x18\x04 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\"\x97\x01\n" +
 	"\n" +
 	"CaRotation\x124\n" +
 	"\astarted\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x127\n" +
@@ -963,7 +1108,12 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"revoked_by\x18\a \x01(\tR\trevokedBy\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x03R\brevision\x12!\n" +
 	"\fmetrics_only\x18\t \x01(\bR\vmetricsOnly\x12\x1c\n" +
-	"\tauthority\x183 \x01(\tR\tauthority*Z\n" +
+	"\tauthority\x183 \x01(\tR\tauthority*\x85\x01\n" +
+	"\rShutdownPhase\x12\x1e\n" +
+	"\x1aSHUTDOWN_PHASE_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17SHUTDOWN_PHASE_STOPPING\x10\x01\x12\x1a\n" +
+	"\x16SHUTDOWN_PHASE_STOPPED\x10\x02\x12\x1b\n" +
+	"\x17SHUTDOWN_PHASE_STARTING\x10\x03*Z\n" +
 	"\aBalance\x12\x17\n" +
 	"\x13BALANCE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vBALANCE_OFF\x10\x01\x12\x13\n" +
@@ -982,50 +1132,57 @@ func file_argon_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_proto_rawDescData
 }
 
-var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_argon_v1_cluster_proto_goTypes = []any{
-	(Balance)(0),                  // 0: argon.v1.Balance
-	(*Cluster)(nil),               // 1: argon.v1.Cluster
-	(*CaRotation)(nil),            // 2: argon.v1.CaRotation
-	(*AppEtcd)(nil),               // 3: argon.v1.AppEtcd
-	(*AppEtcdMember)(nil),         // 4: argon.v1.AppEtcdMember
-	(*Settings)(nil),              // 5: argon.v1.Settings
-	(*Token)(nil),                 // 6: argon.v1.Token
-	(*ClientCertificate)(nil),     // 7: argon.v1.ClientCertificate
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-	(*SecretValue)(nil),           // 9: argon.v1.SecretValue
-	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
-	(CpuLevel)(0),                 // 11: argon.v1.CpuLevel
-	(Role)(0),                     // 12: argon.v1.Role
+	(ShutdownPhase)(0),            // 0: argon.v1.ShutdownPhase
+	(Balance)(0),                  // 1: argon.v1.Balance
+	(*Cluster)(nil),               // 2: argon.v1.Cluster
+	(*ClusterShutdown)(nil),       // 3: argon.v1.ClusterShutdown
+	(*CaRotation)(nil),            // 4: argon.v1.CaRotation
+	(*AppEtcd)(nil),               // 5: argon.v1.AppEtcd
+	(*AppEtcdMember)(nil),         // 6: argon.v1.AppEtcdMember
+	(*Settings)(nil),              // 7: argon.v1.Settings
+	(*Token)(nil),                 // 8: argon.v1.Token
+	(*ClientCertificate)(nil),     // 9: argon.v1.ClientCertificate
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(*SecretValue)(nil),           // 11: argon.v1.SecretValue
+	(Priority)(0),                 // 12: argon.v1.Priority
+	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
+	(CpuLevel)(0),                 // 14: argon.v1.CpuLevel
+	(Role)(0),                     // 15: argon.v1.Role
 }
 var file_argon_v1_cluster_proto_depIdxs = []int32{
-	8,  // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
-	5,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
-	3,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
-	9,  // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
-	8,  // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
-	2,  // 5: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
-	8,  // 6: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
-	8,  // 7: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
-	4,  // 8: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
-	10, // 9: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
-	10, // 10: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
-	10, // 11: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
-	10, // 12: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
-	0,  // 13: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	11, // 14: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
-	8,  // 15: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
-	8,  // 16: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	12, // 17: argon.v1.Token.roles:type_name -> argon.v1.Role
-	8,  // 18: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	8,  // 19: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	8,  // 20: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	10, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
+	7,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
+	5,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
+	11, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
+	10, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
+	3,  // 5: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
+	4,  // 6: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
+	10, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
+	10, // 8: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
+	0,  // 9: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
+	12, // 10: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
+	10, // 11: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	6,  // 12: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
+	13, // 13: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
+	13, // 14: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
+	13, // 15: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
+	13, // 16: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
+	1,  // 17: argon.v1.Settings.balance:type_name -> argon.v1.Balance
+	14, // 18: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
+	10, // 19: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
+	10, // 20: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	15, // 21: argon.v1.Token.roles:type_name -> argon.v1.Role
+	10, // 22: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	10, // 23: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	10, // 24: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }
@@ -1033,6 +1190,7 @@ func file_argon_v1_cluster_proto_init() {
 	if File_argon_v1_cluster_proto != nil {
 		return
 	}
+	file_argon_v1_machine_proto_init()
 	file_argon_v1_secret_proto_init()
 	file_argon_v1_server_proto_init()
 	type x struct{}
@@ -1040,8 +1198,8 @@ func file_argon_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_proto_rawDesc), len(file_argon_v1_cluster_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   7,
+			NumEnums:      2,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1104,6 +1104,8 @@ type StatusResponse struct {
 	SpareCapacity *SpareCapacity `protobuf:"bytes,14,opt,name=spare_capacity,json=spareCapacity,proto3" json:"spare_capacity,omitempty"`
 	// Unset while no voter answers.
 	Survivability *Survivability `protobuf:"bytes,30,opt,name=survivability,proto3" json:"survivability,omitempty"`
+	// Unset unless a cluster shutdown is in progress.
+	Shutdown *ShutdownProgress `protobuf:"bytes,70,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// The servers and clients that a CA rotation is waiting for, one line each.
 	CaRotationBlockers []string `protobuf:"bytes,51,rep,name=ca_rotation_blockers,json=caRotationBlockers,proto3" json:"ca_rotation_blockers,omitempty"`
 	// Remedies for the problems that this message describes.
@@ -1257,6 +1259,13 @@ func (x *StatusResponse) GetSpareCapacity() *SpareCapacity {
 func (x *StatusResponse) GetSurvivability() *Survivability {
 	if x != nil {
 		return x.Survivability
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetShutdown() *ShutdownProgress {
+	if x != nil {
+		return x.Shutdown
 	}
 	return nil
 }
@@ -2475,6 +2484,240 @@ func (x *BalanceMove) GetHints() []*Hint {
 	return nil
 }
 
+// ShutdownProgress describes a cluster shutdown.
+type ShutdownProgress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Phase ShutdownPhase          `protobuf:"varint,1,opt,name=phase,proto3,enum=argon.v1.ShutdownPhase" json:"phase,omitempty"`
+	// The number of workloads on reachable servers that have not stopped.
+	Remaining uint32 `protobuf:"varint,2,opt,name=remaining,proto3" json:"remaining,omitempty"`
+	// The names of up to 10 of the remaining workloads, lowest priority first.
+	RemainingNames []string `protobuf:"bytes,3,rep,name=remaining_names,json=remainingNames,proto3" json:"remaining_names,omitempty"`
+	// The names of the unreachable servers that have not reported all of their workloads as stopped.
+	// The shutdown does not wait for these servers.
+	UnreachableServers []string `protobuf:"bytes,4,rep,name=unreachable_servers,json=unreachableServers,proto3" json:"unreachable_servers,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *ShutdownProgress) Reset() {
+	*x = ShutdownProgress{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShutdownProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShutdownProgress) ProtoMessage() {}
+
+func (x *ShutdownProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShutdownProgress.ProtoReflect.Descriptor instead.
+func (*ShutdownProgress) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *ShutdownProgress) GetPhase() ShutdownPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return ShutdownPhase_SHUTDOWN_PHASE_UNSPECIFIED
+}
+
+func (x *ShutdownProgress) GetRemaining() uint32 {
+	if x != nil {
+		return x.Remaining
+	}
+	return 0
+}
+
+func (x *ShutdownProgress) GetRemainingNames() []string {
+	if x != nil {
+		return x.RemainingNames
+	}
+	return nil
+}
+
+func (x *ShutdownProgress) GetUnreachableServers() []string {
+	if x != nil {
+		return x.UnreachableServers
+	}
+	return nil
+}
+
+type ShutDownClusterRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShutDownClusterRequest) Reset() {
+	*x = ShutDownClusterRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShutDownClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShutDownClusterRequest) ProtoMessage() {}
+
+func (x *ShutDownClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShutDownClusterRequest.ProtoReflect.Descriptor instead.
+func (*ShutDownClusterRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{36}
+}
+
+type ShutDownClusterResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shutdown      *ShutdownProgress      `protobuf:"bytes,1,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShutDownClusterResponse) Reset() {
+	*x = ShutDownClusterResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShutDownClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShutDownClusterResponse) ProtoMessage() {}
+
+func (x *ShutDownClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShutDownClusterResponse.ProtoReflect.Descriptor instead.
+func (*ShutDownClusterResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *ShutDownClusterResponse) GetShutdown() *ShutdownProgress {
+	if x != nil {
+		return x.Shutdown
+	}
+	return nil
+}
+
+type CancelClusterShutdownRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelClusterShutdownRequest) Reset() {
+	*x = CancelClusterShutdownRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelClusterShutdownRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelClusterShutdownRequest) ProtoMessage() {}
+
+func (x *CancelClusterShutdownRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelClusterShutdownRequest.ProtoReflect.Descriptor instead.
+func (*CancelClusterShutdownRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{38}
+}
+
+type CancelClusterShutdownResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if there was no shutdown to cancel.
+	Canceled      bool `protobuf:"varint,1,opt,name=canceled,proto3" json:"canceled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelClusterShutdownResponse) Reset() {
+	*x = CancelClusterShutdownResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelClusterShutdownResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelClusterShutdownResponse) ProtoMessage() {}
+
+func (x *CancelClusterShutdownResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelClusterShutdownResponse.ProtoReflect.Descriptor instead.
+func (*CancelClusterShutdownResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *CancelClusterShutdownResponse) GetCanceled() bool {
+	if x != nil {
+		return x.Canceled
+	}
+	return false
+}
+
 type RunBalanceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2483,7 +2726,7 @@ type RunBalanceRequest struct {
 
 func (x *RunBalanceRequest) Reset() {
 	*x = RunBalanceRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2738,7 @@ func (x *RunBalanceRequest) String() string {
 func (*RunBalanceRequest) ProtoMessage() {}
 
 func (x *RunBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2751,7 @@ func (x *RunBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBalanceRequest.ProtoReflect.Descriptor instead.
 func (*RunBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40}
 }
 
 type RunBalanceResponse struct {
@@ -2523,7 +2766,7 @@ type RunBalanceResponse struct {
 
 func (x *RunBalanceResponse) Reset() {
 	*x = RunBalanceResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2535,7 +2778,7 @@ func (x *RunBalanceResponse) String() string {
 func (*RunBalanceResponse) ProtoMessage() {}
 
 func (x *RunBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2548,7 +2791,7 @@ func (x *RunBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBalanceResponse.ProtoReflect.Descriptor instead.
 func (*RunBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{36}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RunBalanceResponse) GetMoves() []*BalanceMove {
@@ -2573,7 +2816,7 @@ type CheckUpgradeRequest struct {
 
 func (x *CheckUpgradeRequest) Reset() {
 	*x = CheckUpgradeRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2585,7 +2828,7 @@ func (x *CheckUpgradeRequest) String() string {
 func (*CheckUpgradeRequest) ProtoMessage() {}
 
 func (x *CheckUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2598,7 +2841,7 @@ func (x *CheckUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{37}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{42}
 }
 
 type CheckUpgradeResponse struct {
@@ -2617,7 +2860,7 @@ type CheckUpgradeResponse struct {
 
 func (x *CheckUpgradeResponse) Reset() {
 	*x = CheckUpgradeResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2872,7 @@ func (x *CheckUpgradeResponse) String() string {
 func (*CheckUpgradeResponse) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2885,7 @@ func (x *CheckUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{38}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CheckUpgradeResponse) GetReady() bool {
@@ -2688,7 +2931,7 @@ type SimulateRequest struct {
 
 func (x *SimulateRequest) Reset() {
 	*x = SimulateRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2700,7 +2943,7 @@ func (x *SimulateRequest) String() string {
 func (*SimulateRequest) ProtoMessage() {}
 
 func (x *SimulateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2713,7 +2956,7 @@ func (x *SimulateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateRequest.ProtoReflect.Descriptor instead.
 func (*SimulateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{39}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SimulateRequest) GetLose() []string {
@@ -2759,7 +3002,7 @@ type SimulateResponse struct {
 
 func (x *SimulateResponse) Reset() {
 	*x = SimulateResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2771,7 +3014,7 @@ func (x *SimulateResponse) String() string {
 func (*SimulateResponse) ProtoMessage() {}
 
 func (x *SimulateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2784,7 +3027,7 @@ func (x *SimulateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse.ProtoReflect.Descriptor instead.
 func (*SimulateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SimulateResponse) GetBefore() *SimulateResponse_Summary {
@@ -2854,7 +3097,7 @@ type GetSupportBundleRequest struct {
 
 func (x *GetSupportBundleRequest) Reset() {
 	*x = GetSupportBundleRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2866,7 +3109,7 @@ func (x *GetSupportBundleRequest) String() string {
 func (*GetSupportBundleRequest) ProtoMessage() {}
 
 func (x *GetSupportBundleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2879,7 +3122,7 @@ func (x *GetSupportBundleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSupportBundleRequest.ProtoReflect.Descriptor instead.
 func (*GetSupportBundleRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{41}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetSupportBundleRequest) GetDirectory() string {
@@ -2903,7 +3146,7 @@ type GetSupportBundleResponse struct {
 
 func (x *GetSupportBundleResponse) Reset() {
 	*x = GetSupportBundleResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +3158,7 @@ func (x *GetSupportBundleResponse) String() string {
 func (*GetSupportBundleResponse) ProtoMessage() {}
 
 func (x *GetSupportBundleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3171,7 @@ func (x *GetSupportBundleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSupportBundleResponse.ProtoReflect.Descriptor instead.
 func (*GetSupportBundleResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{42}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetSupportBundleResponse) GetData() []byte {
@@ -2965,7 +3208,7 @@ type CheckUpgradeResponse_Step struct {
 
 func (x *CheckUpgradeResponse_Step) Reset() {
 	*x = CheckUpgradeResponse_Step{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +3220,7 @@ func (x *CheckUpgradeResponse_Step) String() string {
 func (*CheckUpgradeResponse_Step) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +3233,7 @@ func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeResponse_Step.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeResponse_Step) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{38, 0}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{43, 0}
 }
 
 func (x *CheckUpgradeResponse_Step) GetServer() string {
@@ -3041,7 +3284,7 @@ type SimulateResponse_Summary struct {
 
 func (x *SimulateResponse_Summary) Reset() {
 	*x = SimulateResponse_Summary{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3296,7 @@ func (x *SimulateResponse_Summary) String() string {
 func (*SimulateResponse_Summary) ProtoMessage() {}
 
 func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3309,7 @@ func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse_Summary.ProtoReflect.Descriptor instead.
 func (*SimulateResponse_Summary) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40, 0}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{45, 0}
 }
 
 func (x *SimulateResponse_Summary) GetServers() uint32 {
@@ -3143,7 +3386,7 @@ type SimulateResponse_Problem struct {
 
 func (x *SimulateResponse_Problem) Reset() {
 	*x = SimulateResponse_Problem{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +3398,7 @@ func (x *SimulateResponse_Problem) String() string {
 func (*SimulateResponse_Problem) ProtoMessage() {}
 
 func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +3411,7 @@ func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse_Problem.ProtoReflect.Descriptor instead.
 func (*SimulateResponse_Problem) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40, 1}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{45, 1}
 }
 
 func (x *SimulateResponse_Problem) GetName() string {
@@ -3253,7 +3496,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x14BackupClusterRequest\"+\n" +
 	"\x15BackupClusterResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
-	"\rStatusRequest\"\xb1\x06\n" +
+	"\rStatusRequest\"\xe9\x06\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.ClusterStateR\x05state\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
@@ -3272,7 +3515,8 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\bwarnings\x18\f \x03(\tR\bwarnings\x120\n" +
 	"\acatalog\x18\r \x01(\v2\x16.argon.v1.CatalogUsageR\acatalog\x12>\n" +
 	"\x0espare_capacity\x18\x0e \x01(\v2\x17.argon.v1.SpareCapacityR\rspareCapacity\x12=\n" +
-	"\rsurvivability\x18\x1e \x01(\v2\x17.argon.v1.SurvivabilityR\rsurvivability\x120\n" +
+	"\rsurvivability\x18\x1e \x01(\v2\x17.argon.v1.SurvivabilityR\rsurvivability\x126\n" +
+	"\bshutdown\x18F \x01(\v2\x1a.argon.v1.ShutdownProgressR\bshutdown\x120\n" +
 	"\x14ca_rotation_blockers\x183 \x03(\tR\x12caRotationBlockers\x12$\n" +
 	"\x05hints\x184 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xc1\x01\n" +
 	"\rSurvivability\x12\x18\n" +
@@ -3364,7 +3608,18 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"image_name\x18\t \x01(\tR\timageName\x12#\n" +
 	"\rviolated_rule\x18\n" +
 	" \x01(\tR\fviolatedRule\x12$\n" +
-	"\x05hints\x18\v \x03(\v2\x0e.argon.v1.HintR\x05hints\"\x13\n" +
+	"\x05hints\x18\v \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xb9\x01\n" +
+	"\x10ShutdownProgress\x12-\n" +
+	"\x05phase\x18\x01 \x01(\x0e2\x17.argon.v1.ShutdownPhaseR\x05phase\x12\x1c\n" +
+	"\tremaining\x18\x02 \x01(\rR\tremaining\x12'\n" +
+	"\x0fremaining_names\x18\x03 \x03(\tR\x0eremainingNames\x12/\n" +
+	"\x13unreachable_servers\x18\x04 \x03(\tR\x12unreachableServers\"\x18\n" +
+	"\x16ShutDownClusterRequest\"Q\n" +
+	"\x17ShutDownClusterResponse\x126\n" +
+	"\bshutdown\x18\x01 \x01(\v2\x1a.argon.v1.ShutdownProgressR\bshutdown\"\x1e\n" +
+	"\x1cCancelClusterShutdownRequest\";\n" +
+	"\x1dCancelClusterShutdownResponse\x12\x1a\n" +
+	"\bcanceled\x18\x01 \x01(\bR\bcanceled\"\x13\n" +
 	"\x11RunBalanceRequest\"h\n" +
 	"\x12RunBalanceResponse\x12+\n" +
 	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12%\n" +
@@ -3423,7 +3678,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xfe\r\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xe6\x0f\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -3457,6 +3712,10 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\acluster\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
 	"RunBalance\x12\x1b.argon.v1.RunBalanceRequest\x1a\x1c.argon.v1.RunBalanceResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x05\x18\x01\x12i\n" +
+	"\x0fShutDownCluster\x12 .argon.v1.ShutDownClusterRequest\x1a!.argon.v1.ShutDownClusterResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x05\x18\x01\x12{\n" +
+	"\x15CancelClusterShutdown\x12&.argon.v1.CancelClusterShutdownRequest\x1a'.argon.v1.CancelClusterShutdownResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x05\x18\x01\x12g\n" +
 	"\rBackupCluster\x12\x1e.argon.v1.BackupClusterRequest\x1a\x1f.argon.v1.BackupClusterResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\acluster\x10\x03\x18\x01 \x010\x01\x12`\n" +
@@ -3480,7 +3739,7 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
 	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
@@ -3519,117 +3778,130 @@ var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(*ShowBalanceResponse)(nil),            // 34: argon.v1.ShowBalanceResponse
 	(*BalanceServer)(nil),                  // 35: argon.v1.BalanceServer
 	(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
-	(*RunBalanceRequest)(nil),              // 37: argon.v1.RunBalanceRequest
-	(*RunBalanceResponse)(nil),             // 38: argon.v1.RunBalanceResponse
-	(*CheckUpgradeRequest)(nil),            // 39: argon.v1.CheckUpgradeRequest
-	(*CheckUpgradeResponse)(nil),           // 40: argon.v1.CheckUpgradeResponse
-	(*SimulateRequest)(nil),                // 41: argon.v1.SimulateRequest
-	(*SimulateResponse)(nil),               // 42: argon.v1.SimulateResponse
-	(*GetSupportBundleRequest)(nil),        // 43: argon.v1.GetSupportBundleRequest
-	(*GetSupportBundleResponse)(nil),       // 44: argon.v1.GetSupportBundleResponse
-	(*CheckUpgradeResponse_Step)(nil),      // 45: argon.v1.CheckUpgradeResponse.Step
-	(*SimulateResponse_Summary)(nil),       // 46: argon.v1.SimulateResponse.Summary
-	(*SimulateResponse_Problem)(nil),       // 47: argon.v1.SimulateResponse.Problem
-	(*Settings)(nil),                       // 48: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 49: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 50: argon.v1.Cluster
-	(*Server)(nil),                         // 51: argon.v1.Server
-	(Role)(0),                              // 52: argon.v1.Role
-	(*ServerView)(nil),                     // 53: argon.v1.ServerView
-	(*Hint)(nil),                           // 54: argon.v1.Hint
-	(*durationpb.Duration)(nil),            // 55: google.protobuf.Duration
-	(*Token)(nil),                          // 56: argon.v1.Token
-	(*ClientCertificate)(nil),              // 57: argon.v1.ClientCertificate
-	(Balance)(0),                           // 58: argon.v1.Balance
-	(*timestamppb.Timestamp)(nil),          // 59: google.protobuf.Timestamp
+	(*ShutdownProgress)(nil),               // 37: argon.v1.ShutdownProgress
+	(*ShutDownClusterRequest)(nil),         // 38: argon.v1.ShutDownClusterRequest
+	(*ShutDownClusterResponse)(nil),        // 39: argon.v1.ShutDownClusterResponse
+	(*CancelClusterShutdownRequest)(nil),   // 40: argon.v1.CancelClusterShutdownRequest
+	(*CancelClusterShutdownResponse)(nil),  // 41: argon.v1.CancelClusterShutdownResponse
+	(*RunBalanceRequest)(nil),              // 42: argon.v1.RunBalanceRequest
+	(*RunBalanceResponse)(nil),             // 43: argon.v1.RunBalanceResponse
+	(*CheckUpgradeRequest)(nil),            // 44: argon.v1.CheckUpgradeRequest
+	(*CheckUpgradeResponse)(nil),           // 45: argon.v1.CheckUpgradeResponse
+	(*SimulateRequest)(nil),                // 46: argon.v1.SimulateRequest
+	(*SimulateResponse)(nil),               // 47: argon.v1.SimulateResponse
+	(*GetSupportBundleRequest)(nil),        // 48: argon.v1.GetSupportBundleRequest
+	(*GetSupportBundleResponse)(nil),       // 49: argon.v1.GetSupportBundleResponse
+	(*CheckUpgradeResponse_Step)(nil),      // 50: argon.v1.CheckUpgradeResponse.Step
+	(*SimulateResponse_Summary)(nil),       // 51: argon.v1.SimulateResponse.Summary
+	(*SimulateResponse_Problem)(nil),       // 52: argon.v1.SimulateResponse.Problem
+	(*Settings)(nil),                       // 53: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 54: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 55: argon.v1.Cluster
+	(*Server)(nil),                         // 56: argon.v1.Server
+	(Role)(0),                              // 57: argon.v1.Role
+	(*ServerView)(nil),                     // 58: argon.v1.ServerView
+	(*Hint)(nil),                           // 59: argon.v1.Hint
+	(*durationpb.Duration)(nil),            // 60: google.protobuf.Duration
+	(*Token)(nil),                          // 61: argon.v1.Token
+	(*ClientCertificate)(nil),              // 62: argon.v1.ClientCertificate
+	(Balance)(0),                           // 63: argon.v1.Balance
+	(*timestamppb.Timestamp)(nil),          // 64: google.protobuf.Timestamp
+	(ShutdownPhase)(0),                     // 65: argon.v1.ShutdownPhase
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
-	48, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
-	49, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	50, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	48, // 3: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
-	50, // 4: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
-	51, // 5: argon.v1.InitResponse.server:type_name -> argon.v1.Server
-	52, // 6: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
-	50, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
-	51, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
-	51, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	52, // 10: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
-	50, // 11: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	51, // 12: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	50, // 13: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
+	53, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
+	54, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	55, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	53, // 3: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
+	55, // 4: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
+	56, // 5: argon.v1.InitResponse.server:type_name -> argon.v1.Server
+	57, // 6: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
+	55, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
+	56, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
+	56, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
+	57, // 10: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
+	55, // 11: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	56, // 12: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	55, // 13: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
 	0,  // 14: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	50, // 15: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	51, // 16: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	53, // 17: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	55, // 15: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	56, // 16: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	58, // 17: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
 	2,  // 18: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
 	20, // 19: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
 	19, // 20: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
-	54, // 21: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
-	1,  // 22: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	55, // 23: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	52, // 24: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	56, // 25: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	56, // 26: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	55, // 27: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	57, // 28: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	57, // 29: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	58, // 30: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
-	35, // 31: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
-	36, // 32: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	59, // 33: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	55, // 34: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
-	54, // 35: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
-	36, // 36: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	45, // 37: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
-	54, // 38: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
-	46, // 39: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
-	46, // 40: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
-	47, // 41: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
-	47, // 42: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
-	5,  // 43: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	7,  // 44: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	9,  // 45: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	11, // 46: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	13, // 47: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	17, // 48: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	21, // 49: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	23, // 50: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	25, // 51: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	27, // 52: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	29, // 53: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	31, // 54: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 55: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	33, // 56: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	37, // 57: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	15, // 58: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	39, // 59: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
-	41, // 60: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
-	43, // 61: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
-	6,  // 62: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	8,  // 63: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	10, // 64: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	12, // 65: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	14, // 66: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	18, // 67: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	22, // 68: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	24, // 69: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	26, // 70: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	28, // 71: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	30, // 72: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	32, // 73: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 74: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	34, // 75: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	38, // 76: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	16, // 77: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	40, // 78: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
-	42, // 79: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
-	44, // 80: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
-	62, // [62:81] is the sub-list for method output_type
-	43, // [43:62] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	37, // 21: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
+	59, // 22: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
+	1,  // 23: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
+	60, // 24: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	57, // 25: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	61, // 26: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	61, // 27: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	60, // 28: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	62, // 29: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	62, // 30: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	63, // 31: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	35, // 32: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
+	36, // 33: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	64, // 34: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	60, // 35: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	59, // 36: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
+	65, // 37: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
+	37, // 38: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
+	36, // 39: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	50, // 40: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	59, // 41: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
+	51, // 42: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	51, // 43: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	52, // 44: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	52, // 45: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	5,  // 46: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	7,  // 47: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	9,  // 48: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	11, // 49: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	13, // 50: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
+	17, // 51: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	21, // 52: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	23, // 53: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	25, // 54: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	27, // 55: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	29, // 56: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	31, // 57: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 58: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	33, // 59: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	42, // 60: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	38, // 61: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
+	40, // 62: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
+	15, // 63: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	44, // 64: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	46, // 65: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	48, // 66: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	6,  // 67: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	8,  // 68: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	10, // 69: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	12, // 70: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	14, // 71: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	18, // 72: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	22, // 73: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	24, // 74: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	26, // 75: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	28, // 76: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	30, // 77: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	32, // 78: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 79: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	34, // 80: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	43, // 81: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	39, // 82: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
+	41, // 83: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
+	16, // 84: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	45, // 85: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	47, // 86: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	49, // 87: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	67, // [67:88] is the sub-list for method output_type
+	46, // [46:67] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -3648,7 +3920,7 @@ func file_argon_v1_cluster_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_service_proto_rawDesc), len(file_argon_v1_cluster_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   46,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -346,6 +346,12 @@ type Server struct {
 	Confinement string `protobuf:"bytes,17,opt,name=confinement,proto3" json:"confinement,omitempty"`
 	// If unset, the server accepts machines and replicas normally.
 	Drain *Drain `protobuf:"bytes,18,opt,name=drain,proto3" json:"drain,omitempty"`
+	// Set from the moment that the server begins a graceful stop until it starts again.
+	Stop *ServerStop `protobuf:"bytes,70,opt,name=stop,proto3" json:"stop,omitempty"`
+	// Changes each time the server starts, but not when only its daemon restarts.
+	StartId string `protobuf:"bytes,71,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"`
+	// The ID of the cluster shutdown that was in progress when the server started, if any.
+	StartedDuringShutdown string `protobuf:"bytes,72,opt,name=started_during_shutdown,json=startedDuringShutdown,proto3" json:"started_during_shutdown,omitempty"`
 	// The number of times the server's address has changed.
 	AddressChanges uint32 `protobuf:"varint,19,opt,name=address_changes,json=addressChanges,proto3" json:"address_changes,omitempty"`
 	// When the server's certificate expires. Unset if not yet known.
@@ -555,6 +561,27 @@ func (x *Server) GetDrain() *Drain {
 		return x.Drain
 	}
 	return nil
+}
+
+func (x *Server) GetStop() *ServerStop {
+	if x != nil {
+		return x.Stop
+	}
+	return nil
+}
+
+func (x *Server) GetStartId() string {
+	if x != nil {
+		return x.StartId
+	}
+	return ""
+}
+
+func (x *Server) GetStartedDuringShutdown() string {
+	if x != nil {
+		return x.StartedDuringShutdown
+	}
+	return ""
 }
 
 func (x *Server) GetAddressChanges() uint32 {
@@ -1169,6 +1196,61 @@ func (x *Drain) GetAllowDowntime() bool {
 	return false
 }
 
+// ServerStop announces a server's graceful stop to other servers that are stopping at the same time.
+type ServerStop struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The daemon run that is stopping. The announcement is obsolete if Lease.run_id differs.
+	RunId string `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// The server has no guests left, so it no longer depends on other servers.
+	GuestsStopped bool `protobuf:"varint,2,opt,name=guests_stopped,json=guestsStopped,proto3" json:"guests_stopped,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerStop) Reset() {
+	*x = ServerStop{}
+	mi := &file_argon_v1_server_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerStop) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerStop) ProtoMessage() {}
+
+func (x *ServerStop) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerStop.ProtoReflect.Descriptor instead.
+func (*ServerStop) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ServerStop) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *ServerStop) GetGuestsStopped() bool {
+	if x != nil {
+		return x.GuestsStopped
+	}
+	return false
+}
+
 // Lease shows that a server is alive. Its key is deleted when the etcd lease expires.
 type Lease struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1185,7 +1267,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1197,7 +1279,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1210,7 +1292,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Lease) GetServerId() string {
@@ -1272,7 +1354,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1366,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1379,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Usage) GetServerId() string {
@@ -1388,7 +1470,7 @@ type WorkloadUsage struct {
 
 func (x *WorkloadUsage) Reset() {
 	*x = WorkloadUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[9]
+	mi := &file_argon_v1_server_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1482,7 @@ func (x *WorkloadUsage) String() string {
 func (*WorkloadUsage) ProtoMessage() {}
 
 func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[9]
+	mi := &file_argon_v1_server_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1495,7 @@ func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadUsage.ProtoReflect.Descriptor instead.
 func (*WorkloadUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WorkloadUsage) GetMachineId() string {
@@ -1455,7 +1537,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9c\f\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x99\r\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -1476,7 +1558,10 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x12certificate_serial\x18\x0f \x01(\tR\x11certificateSerial\x12 \n" +
 	"\vcontainment\x18\x10 \x01(\tR\vcontainment\x12 \n" +
 	"\vconfinement\x18\x11 \x01(\tR\vconfinement\x12%\n" +
-	"\x05drain\x18\x12 \x01(\v2\x0f.argon.v1.DrainR\x05drain\x12'\n" +
+	"\x05drain\x18\x12 \x01(\v2\x0f.argon.v1.DrainR\x05drain\x12(\n" +
+	"\x04stop\x18F \x01(\v2\x14.argon.v1.ServerStopR\x04stop\x12\x19\n" +
+	"\bstart_id\x18G \x01(\tR\astartId\x126\n" +
+	"\x17started_during_shutdown\x18H \x01(\tR\x15startedDuringShutdown\x12'\n" +
 	"\x0faddress_changes\x18\x13 \x01(\rR\x0eaddressChanges\x12K\n" +
 	"\x13certificate_expires\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x12certificateExpires\x12/\n" +
 	"\x13acceleration_detail\x18\x15 \x01(\tR\x12accelerationDetail\x12,\n" +
@@ -1541,7 +1626,11 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\bevacuate\x18\x02 \x01(\bR\bevacuate\x12\x1a\n" +
 	"\bparallel\x18\x03 \x01(\rR\bparallel\x12\x18\n" +
 	"\aleaving\x18\x04 \x01(\bR\aleaving\x12%\n" +
-	"\x0eallow_downtime\x18\x05 \x01(\bR\rallowDowntime\"\xb6\x01\n" +
+	"\x0eallow_downtime\x18\x05 \x01(\bR\rallowDowntime\"J\n" +
+	"\n" +
+	"ServerStop\x12\x15\n" +
+	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12%\n" +
+	"\x0eguests_stopped\x18\x02 \x01(\bR\rguestsStopped\"\xb6\x01\n" +
 	"\x05Lease\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x15\n" +
 	"\x06run_id\x18\x02 \x01(\tR\x05runId\x120\n" +
@@ -1614,7 +1703,7 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_argon_v1_server_proto_goTypes = []any{
 	(Capability)(0),               // 0: argon.v1.Capability
 	(Role)(0),                     // 1: argon.v1.Role
@@ -1628,43 +1717,45 @@ var file_argon_v1_server_proto_goTypes = []any{
 	(*DiskUsage)(nil),             // 9: argon.v1.DiskUsage
 	(*ClosedPort)(nil),            // 10: argon.v1.ClosedPort
 	(*Drain)(nil),                 // 11: argon.v1.Drain
-	(*Lease)(nil),                 // 12: argon.v1.Lease
-	(*Usage)(nil),                 // 13: argon.v1.Usage
-	(*WorkloadUsage)(nil),         // 14: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 15: argon.v1.Meta
-	(*Resources)(nil),             // 16: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 19: argon.v1.ReplicaUsage
+	(*ServerStop)(nil),            // 12: argon.v1.ServerStop
+	(*Lease)(nil),                 // 13: argon.v1.Lease
+	(*Usage)(nil),                 // 14: argon.v1.Usage
+	(*WorkloadUsage)(nil),         // 15: argon.v1.WorkloadUsage
+	(*Meta)(nil),                  // 16: argon.v1.Meta
+	(*Resources)(nil),             // 17: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 20: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	15, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	16, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
 	2,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	16, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	16, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	17, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	17, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
 	4,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
 	11, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
-	17, // 6: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
-	8,  // 7: argon.v1.Server.disks:type_name -> argon.v1.Disk
-	10, // 8: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
-	7,  // 9: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	6,  // 10: argon.v1.Server.nics:type_name -> argon.v1.HostNic
-	3,  // 11: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
-	1,  // 12: argon.v1.Server.roles:type_name -> argon.v1.Role
-	0,  // 13: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
-	17, // 14: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	17, // 15: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	17, // 16: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	18, // 17: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	17, // 18: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	19, // 19: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	14, // 20: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	9,  // 21: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	12, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
+	18, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	8,  // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
+	10, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
+	7,  // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
+	6,  // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
+	3,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
+	1,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
+	0,  // 14: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
+	18, // 15: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	18, // 16: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	18, // 17: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	19, // 18: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	18, // 19: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	20, // 20: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	15, // 21: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	9,  // 22: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -1680,7 +1771,7 @@ func file_argon_v1_server_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

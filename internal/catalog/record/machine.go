@@ -133,8 +133,11 @@ func NextGeneration(was *argonv1.Machine, fresh string) string {
 }
 
 // Priority returns a machine's priority. Machines with higher values run first.
-func Priority(m *argonv1.Machine) int {
-	switch m.GetSpec().GetPriority() {
+func Priority(m *argonv1.Machine) int { return PriorityRank(m.GetSpec().GetPriority()) }
+
+// PriorityRank converts a priority to a number that sorts in priority order. Normal priority is 0.
+func PriorityRank(p argonv1.Priority) int {
+	switch p {
 	case argonv1.Priority_PRIORITY_LOW:
 		return -1
 	case argonv1.Priority_PRIORITY_HIGH:

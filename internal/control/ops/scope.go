@@ -114,6 +114,9 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 	}
 	s.RedactServers(res.GetServers()...)
 	res.CaRotationBlockers, res.Hints = nil, nil
+	if res.Shutdown != nil {
+		res.Shutdown.RemainingNames = nil
+	}
 	if res.GetSurvivability().GetLimit() == argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS {
 		res.Survivability.Detail = "limited by the replicas of a volume or an image"
 	}

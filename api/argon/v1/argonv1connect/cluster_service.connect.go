@@ -76,6 +76,12 @@ const (
 	// ClusterServiceRunBalanceProcedure is the fully-qualified name of the ClusterService's RunBalance
 	// RPC.
 	ClusterServiceRunBalanceProcedure = "/argon.v1.ClusterService/RunBalance"
+	// ClusterServiceShutDownClusterProcedure is the fully-qualified name of the ClusterService's
+	// ShutDownCluster RPC.
+	ClusterServiceShutDownClusterProcedure = "/argon.v1.ClusterService/ShutDownCluster"
+	// ClusterServiceCancelClusterShutdownProcedure is the fully-qualified name of the ClusterService's
+	// CancelClusterShutdown RPC.
+	ClusterServiceCancelClusterShutdownProcedure = "/argon.v1.ClusterService/CancelClusterShutdown"
 	// ClusterServiceBackupClusterProcedure is the fully-qualified name of the ClusterService's
 	// BackupCluster RPC.
 	ClusterServiceBackupClusterProcedure = "/argon.v1.ClusterService/BackupCluster"
@@ -122,6 +128,13 @@ type ClusterServiceClient interface {
 	// Requests a one-time rebalance regardless of the settings. It returns once the request is
 	// recorded.
 	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
+	// Gracefully stops all workloads, lowest priority first and without migrations. Desired states do
+	// not change. It returns once the request is recorded, and Status reports the progress. The
+	// workloads start again after the servers have restarted.
+	ShutDownCluster(context.Context, *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error)
+	// Cancels a cluster shutdown, so that the workloads start again, highest priority first. It does
+	// nothing if no shutdown is in progress.
+	CancelClusterShutdown(context.Context, *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error)
 	// Streams a backup of the catalog and the cluster's keys; see docs/how-to/disaster-recovery.md.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
 	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
@@ -236,6 +249,18 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("RunBalance")),
 			connect.WithClientOptions(opts...),
 		),
+		shutDownCluster: connect.NewClient[v1.ShutDownClusterRequest, v1.ShutDownClusterResponse](
+			httpClient,
+			baseURL+ClusterServiceShutDownClusterProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("ShutDownCluster")),
+			connect.WithClientOptions(opts...),
+		),
+		cancelClusterShutdown: connect.NewClient[v1.CancelClusterShutdownRequest, v1.CancelClusterShutdownResponse](
+			httpClient,
+			baseURL+ClusterServiceCancelClusterShutdownProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("CancelClusterShutdown")),
+			connect.WithClientOptions(opts...),
+		),
 		backupCluster: connect.NewClient[v1.BackupClusterRequest, v1.BackupClusterResponse](
 			httpClient,
 			baseURL+ClusterServiceBackupClusterProcedure,
@@ -280,6 +305,8 @@ type clusterServiceClient struct {
 	setCluster             *connect.Client[v1.SetClusterRequest, v1.SetClusterResponse]
 	showBalance            *connect.Client[v1.ShowBalanceRequest, v1.ShowBalanceResponse]
 	runBalance             *connect.Client[v1.RunBalanceRequest, v1.RunBalanceResponse]
+	shutDownCluster        *connect.Client[v1.ShutDownClusterRequest, v1.ShutDownClusterResponse]
+	cancelClusterShutdown  *connect.Client[v1.CancelClusterShutdownRequest, v1.CancelClusterShutdownResponse]
 	backupCluster          *connect.Client[v1.BackupClusterRequest, v1.BackupClusterResponse]
 	checkUpgrade           *connect.Client[v1.CheckUpgradeRequest, v1.CheckUpgradeResponse]
 	simulate               *connect.Client[v1.SimulateRequest, v1.SimulateResponse]
@@ -361,6 +388,16 @@ func (c *clusterServiceClient) RunBalance(ctx context.Context, req *connect.Requ
 	return c.runBalance.CallUnary(ctx, req)
 }
 
+// ShutDownCluster calls argon.v1.ClusterService.ShutDownCluster.
+func (c *clusterServiceClient) ShutDownCluster(ctx context.Context, req *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error) {
+	return c.shutDownCluster.CallUnary(ctx, req)
+}
+
+// CancelClusterShutdown calls argon.v1.ClusterService.CancelClusterShutdown.
+func (c *clusterServiceClient) CancelClusterShutdown(ctx context.Context, req *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error) {
+	return c.cancelClusterShutdown.CallUnary(ctx, req)
+}
+
 // BackupCluster calls argon.v1.ClusterService.BackupCluster.
 func (c *clusterServiceClient) BackupCluster(ctx context.Context, req *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error) {
 	return c.backupCluster.CallServerStream(ctx, req)
@@ -414,6 +451,13 @@ type ClusterServiceHandler interface {
 	// Requests a one-time rebalance regardless of the settings. It returns once the request is
 	// recorded.
 	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
+	// Gracefully stops all workloads, lowest priority first and without migrations. Desired states do
+	// not change. It returns once the request is recorded, and Status reports the progress. The
+	// workloads start again after the servers have restarted.
+	ShutDownCluster(context.Context, *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error)
+	// Cancels a cluster shutdown, so that the workloads start again, highest priority first. It does
+	// nothing if no shutdown is in progress.
+	CancelClusterShutdown(context.Context, *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error)
 	// Streams a backup of the catalog and the cluster's keys; see docs/how-to/disaster-recovery.md.
 	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error
 	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
@@ -524,6 +568,18 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("RunBalance")),
 		connect.WithHandlerOptions(opts...),
 	)
+	clusterServiceShutDownClusterHandler := connect.NewUnaryHandler(
+		ClusterServiceShutDownClusterProcedure,
+		svc.ShutDownCluster,
+		connect.WithSchema(clusterServiceMethods.ByName("ShutDownCluster")),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceCancelClusterShutdownHandler := connect.NewUnaryHandler(
+		ClusterServiceCancelClusterShutdownProcedure,
+		svc.CancelClusterShutdown,
+		connect.WithSchema(clusterServiceMethods.ByName("CancelClusterShutdown")),
+		connect.WithHandlerOptions(opts...),
+	)
 	clusterServiceBackupClusterHandler := connect.NewServerStreamHandler(
 		ClusterServiceBackupClusterProcedure,
 		svc.BackupCluster,
@@ -580,6 +636,10 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceShowBalanceHandler.ServeHTTP(w, r)
 		case ClusterServiceRunBalanceProcedure:
 			clusterServiceRunBalanceHandler.ServeHTTP(w, r)
+		case ClusterServiceShutDownClusterProcedure:
+			clusterServiceShutDownClusterHandler.ServeHTTP(w, r)
+		case ClusterServiceCancelClusterShutdownProcedure:
+			clusterServiceCancelClusterShutdownHandler.ServeHTTP(w, r)
 		case ClusterServiceBackupClusterProcedure:
 			clusterServiceBackupClusterHandler.ServeHTTP(w, r)
 		case ClusterServiceCheckUpgradeProcedure:
@@ -655,6 +715,14 @@ func (UnimplementedClusterServiceHandler) ShowBalance(context.Context, *connect.
 
 func (UnimplementedClusterServiceHandler) RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RunBalance is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) ShutDownCluster(context.Context, *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.ShutDownCluster is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) CancelClusterShutdown(context.Context, *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CancelClusterShutdown is not implemented"))
 }
 
 func (UnimplementedClusterServiceHandler) BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error {

@@ -15,6 +15,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/clustershutdown"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
@@ -193,6 +194,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 		res.Servers = append(res.Servers, apiview.Server(st, s))
 	}
 	apiview.CountWorkloads(res, st)
+	res.Shutdown = clustershutdown.Progress(st)
 	res.VolumesTotal = uint32(st.Volumes.Len())
 	for v := range st.Volumes.Values() {
 		if health, _ := apiview.VolumeHealth(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {

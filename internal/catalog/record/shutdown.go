@@ -1,0 +1,42 @@
+package record
+
+import (
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// The phases of a cluster shutdown.
+const (
+	ShutdownStopping = argonv1.ShutdownPhase_SHUTDOWN_PHASE_STOPPING
+	ShutdownStopped  = argonv1.ShutdownPhase_SHUTDOWN_PHASE_STOPPED
+	ShutdownStarting = argonv1.ShutdownPhase_SHUTDOWN_PHASE_STARTING
+)
+
+// ShuttingDown reports whether a cluster shutdown is stopping the workloads or has stopped them.
+func ShuttingDown(c *argonv1.Cluster) bool {
+	phase := c.GetShutdown().GetPhase()
+	return phase == ShutdownStopping || phase == ShutdownStopped
+}
+
+// HeldByShutdown reports whether a cluster shutdown currently forbids a machine to run.
+func HeldByShutdown(c *argonv1.Cluster, m *argonv1.Machine) bool {
+	return c.GetShutdown() != nil && Priority(m) <= PriorityRank(c.GetShutdown().GetPriority())
+}
+
+// ServerStopping reports whether the daemon that holds a server's lease has begun a graceful stop.
+// The lease is nil if the server has none.
+func ServerStopping(s *argonv1.Server, l *argonv1.Lease) bool {
+	return l != nil && s.GetStop() != nil && s.GetStop().GetRunId() == l.GetRunId()
+}
+
+// defaultStopTimeout is the stop timeout of a machine whose spec has none.
+const defaultStopTimeout = time.Minute
+
+// StopTimeout returns how long a machine's guest has to shut down.
+func StopTimeout(m *argonv1.Machine) time.Duration {
+	if d := m.GetSpec().GetStopTimeout().AsDuration(); d > 0 {
+		return d
+	}
+	return defaultStopTimeout
+}

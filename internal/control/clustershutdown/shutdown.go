@@ -1,0 +1,173 @@
+package clustershutdown
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+)
+
+const (
+	// stopMargin is the time that a server has to detach volumes and report, after a guest's stop
+	// timeout. The shutdown then proceeds to the next priority, so that one server cannot block it.
+	stopMargin = 15 * time.Second
+	// startTimeout is how long lower priorities wait for a workload to become healthy.
+	startTimeout = 30 * time.Second
+	// partialRestartDelay is how long a completed shutdown lasts after only some servers have
+	// restarted. It gives a script time to power off the other servers.
+	partialRestartDelay = 5 * time.Minute
+	// maxNames limits the number of workloads that a progress report names.
+	maxNames = 10
+)
+
+// Begin returns the record of a new shutdown that replaces previous, which may be nil. Workloads
+// that previous keeps stopped stay stopped. Servers that restarted earlier do not count towards the
+// end of the new shutdown.
+func Begin(previous *argonv1.ClusterShutdown, id string, now time.Time) *argonv1.ClusterShutdown {
+	s := &argonv1.ClusterShutdown{Id: id, Since: timestamppb.New(now), Phase: record.ShutdownStopping, Priority: argonv1.Priority_PRIORITY_LOW}
+	if previous != nil {
+		s.Priority = previous.GetPriority()
+	}
+	return s
+}
+
+// Progress describes the shutdown in st, or returns nil if there is none.
+func Progress(st *catalog.State) *argonv1.ShutdownProgress {
+	s := st.Cluster.GetShutdown()
+	if s == nil {
+		return nil
+	}
+	p := &argonv1.ShutdownProgress{Phase: s.GetPhase()}
+	if !record.ShuttingDown(st.Cluster) {
+		return p
+	}
+	active, unreachable := activeWorkloads(st)
+	slices.SortFunc(active, func(a, b *argonv1.Machine) int {
+		return cmp.Or(byPriority(a, b), cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()))
+	})
+	if p.Remaining = uint32(len(active)); len(active) > 0 {
+		p.Phase = record.ShutdownStopping // The record may lag behind a server that has just returned.
+	}
+	for _, m := range active[:min(len(active), maxNames)] {
+		p.RemainingNames = append(p.RemainingNames, m.GetMeta().GetName())
+	}
+	for _, m := range unreachable {
+		id := m.GetAssignment().GetServerId()
+		p.UnreachableServers = append(p.UnreachableServers, cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id))
+	}
+	slices.Sort(p.UnreachableServers)
+	p.UnreachableServers = slices.Compact(p.UnreachableServers)
+	return p
+}
+
+// activeWorkloads returns the workloads that have not been reported as stopped, split by whether
+// their server has a lease.
+func activeWorkloads(st *catalog.State) (reachable, unreachable []*argonv1.Machine) {
+	for m := range st.Machines.Values() {
+		switch {
+		case record.AtRest(m):
+		case placement.Alive(st, m.GetAssignment().GetServerId()):
+			reachable = append(reachable, m)
+		default:
+			unreachable = append(unreachable, m)
+		}
+	}
+	return reachable, unreachable
+}
+
+func byPriority(a, b *argonv1.Machine) int {
+	return cmp.Compare(record.Priority(a), record.Priority(b))
+}
+
+// next returns the record that should replace the shutdown in st, or nil if the shutdown is over.
+// waited is how long the record and the result of restarts have been unchanged.
+func next(st *catalog.State, waited time.Duration) *argonv1.ClusterShutdown {
+	s := proto.CloneOf(st.Cluster.GetShutdown())
+	some, all := restarts(st)
+	switch phase := s.GetPhase(); {
+	case phase == record.ShutdownStarting:
+		return nextStarting(st, s, waited)
+	case all, some && phase == record.ShutdownStopped && waited >= partialRestartDelay:
+		s.Phase = record.ShutdownStarting
+		return s
+	}
+	return nextStopping(st, s, waited)
+}
+
+// restarts reports whether some, and whether all, of the servers that have a lease have restarted
+// during the shutdown. Both results are false while any of them is stopping. Confined servers are
+// ignored, because they are not trusted to end or prolong a shutdown.
+func restarts(st *catalog.State) (some, all bool) {
+	all = true
+	for id, l := range st.Leases.All() {
+		switch s := st.Servers.Get(id); {
+		case s == nil || record.Confined(s):
+		case record.ServerStopping(s, l):
+			return false, false
+		case s.GetStartedDuringShutdown() == st.Cluster.GetShutdown().GetId():
+			some = true
+		default:
+			all = false
+		}
+	}
+	return some, some && all
+}
+
+// nextStopping raises the priority in s once the workloads that s holds have stopped or are
+// overdue, and completes the shutdown once no workload is left.
+func nextStopping(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Duration) *argonv1.ClusterShutdown {
+	active, _ := activeWorkloads(st)
+	if len(active) == 0 {
+		s.Phase, s.Priority = record.ShutdownStopped, argonv1.Priority_PRIORITY_HIGHEST
+		return s
+	}
+	s.Phase = record.ShutdownStopping
+	var running []*argonv1.Machine
+	for _, m := range active {
+		switch {
+		case !record.HeldByShutdown(st.Cluster, m):
+			running = append(running, m)
+		case waited < record.StopTimeout(m)+stopMargin:
+			return s
+		}
+	}
+	if len(running) > 0 {
+		s.Priority = slices.MinFunc(running, byPriority).GetSpec().GetPriority()
+	}
+	return s
+}
+
+// nextStarting releases the highest priority that s holds, once the workloads that were released
+// earlier have started or are overdue. It returns nil if no workload is held after that.
+func nextStarting(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Duration) *argonv1.ClusterShutdown {
+	var held []*argonv1.Machine
+	starting := false
+	for m := range st.Machines.Values() {
+		switch {
+		case !record.ToRun(m):
+		case record.HeldByShutdown(st.Cluster, m):
+			held = append(held, m)
+		case !record.Healthy(m) && m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_FAILED:
+			starting = true
+		}
+	}
+	if len(held) == 0 {
+		return nil
+	}
+	if starting && waited < startTimeout {
+		return s
+	}
+	released := record.Priority(slices.MaxFunc(held, byPriority))
+	if held = slices.DeleteFunc(held, func(m *argonv1.Machine) bool { return record.Priority(m) == released }); len(held) == 0 {
+		return nil
+	}
+	s.Priority = slices.MaxFunc(held, byPriority).GetSpec().GetPriority()
+	return s
+}

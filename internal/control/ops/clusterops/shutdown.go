@@ -1,0 +1,51 @@
+package clusterops
+
+import (
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/clustershutdown"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// ShutDownCluster records a request to stop all workloads. Repeating the request continues the
+// shutdown in progress.
+func (s Cluster) ShutDownCluster(ctx context.Context, _ *argonv1.ShutDownClusterRequest) (*argonv1.ShutDownClusterResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
+	defer cancel()
+	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
+		c.Shutdown = clustershutdown.Begin(c.GetShutdown(), catalog.NewID(), s.Parts.Now())
+	})
+	if err != nil {
+		return nil, ops.QuorumError(ctx, err)
+	}
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "cluster-shutdown-started", "stopping all workloads by priority")
+	st = st.Clone()
+	st.Cluster = c
+	return &argonv1.ShutDownClusterResponse{Shutdown: clustershutdown.Progress(st)}, nil
+}
+
+// CancelClusterShutdown lets the workloads that a shutdown has stopped start again.
+func (s Cluster) CancelClusterShutdown(ctx context.Context, _ *argonv1.CancelClusterShutdownRequest) (*argonv1.CancelClusterShutdownResponse, error) {
+	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
+	defer cancel()
+	res := &argonv1.CancelClusterShutdownResponse{}
+	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
+		if res.Canceled = record.ShuttingDown(c); res.Canceled {
+			c.Shutdown.Phase = record.ShutdownStarting
+		}
+	})
+	if err != nil {
+		return nil, ops.QuorumError(ctx, err)
+	}
+	if res.GetCanceled() {
+		s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "cluster-shutdown-canceled", "shutdown canceled; starting workloads by priority")
+	}
+	return res, nil
+}
