@@ -33,6 +33,8 @@ func TestRemediesAreValidCommands(t *testing.T) {
 		"RUN_APP_IMAGE":   "app machine",
 		"UPDATE":          "floating-ip volume volume:replicas server:roles server:labels cluster:cpu cluster:max-unpacked-image cluster:balance-auto cluster:balance? volume:fewer-replicas? volume:storage? floating-ip:ports?",
 		"REMOVE":          "app client disk? rule server snapshot volume",
+		"RESUME":          "machine cluster",
+		"CONFIRM_OFF":     "server",
 		"START":           "app machine",
 		"INSERT_MEDIUM":   "machine:cd machine:floppy",
 		"FLATTEN":         "volume volume:clones?",

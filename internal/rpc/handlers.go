@@ -120,6 +120,18 @@ func (h clusterHandler) RenewCertificate(ctx context.Context, req *connect.Reque
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RenewCertificate)
 }
 
+func (h clusterHandler) PauseHa(ctx context.Context, req *connect.Request[argonv1.PauseHaRequest]) (*connect.Response[argonv1.PauseHaResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.PauseHa)
+}
+
+func (h clusterHandler) ResumeHa(ctx context.Context, req *connect.Request[argonv1.ResumeHaRequest]) (*connect.Response[argonv1.ResumeHaResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ResumeHa)
+}
+
+func (h clusterHandler) GetHa(ctx context.Context, req *connect.Request[argonv1.GetHaRequest]) (*connect.Response[argonv1.GetHaResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.GetHa)
+}
+
 func (h clusterHandler) RotateCa(ctx context.Context, req *connect.Request[argonv1.RotateCaRequest]) (*connect.Response[argonv1.RotateCaResponse], error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RotateCa)
 }
@@ -485,6 +497,10 @@ func (h serverHandler) DrainServer(ctx context.Context, req *connect.Request[arg
 
 func (h serverHandler) ActivateServer(ctx context.Context, req *connect.Request[argonv1.ActivateServerRequest]) (*connect.Response[argonv1.ActivateServerResponse], error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.ActivateServer)
+}
+
+func (h serverHandler) ConfirmServerOff(ctx context.Context, req *connect.Request[argonv1.ConfirmServerOffRequest]) (*connect.Response[argonv1.ConfirmServerOffResponse], error) {
+	return unary(ctx, req, h.api.servers, serverops.Servers.ConfirmServerOff)
 }
 
 func (h serverHandler) SetServer(ctx context.Context, req *connect.Request[argonv1.SetServerRequest]) (*connect.Response[argonv1.SetServerResponse], error) {

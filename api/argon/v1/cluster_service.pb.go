@@ -313,6 +313,310 @@ func (x *SetClusterResponse) GetCluster() *Cluster {
 	return nil
 }
 
+// HaStatus is the progress of a pause or resumption of high availability.
+type HaStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See Cluster.ha_paused.
+	Paused *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=paused,proto3" json:"paused,omitempty"`
+	// The live servers that have yet to suspend fencing, or to restore it if paused is unset.
+	PendingServers []string `protobuf:"bytes,2,rep,name=pending_servers,json=pendingServers,proto3" json:"pending_servers,omitempty"`
+	// The servers that have not applied the setting and cannot, because they are down.
+	DownServers   []string `protobuf:"bytes,3,rep,name=down_servers,json=downServers,proto3" json:"down_servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HaStatus) Reset() {
+	*x = HaStatus{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HaStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HaStatus) ProtoMessage() {}
+
+func (x *HaStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HaStatus.ProtoReflect.Descriptor instead.
+func (*HaStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *HaStatus) GetPaused() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Paused
+	}
+	return nil
+}
+
+func (x *HaStatus) GetPendingServers() []string {
+	if x != nil {
+		return x.PendingServers
+	}
+	return nil
+}
+
+func (x *HaStatus) GetDownServers() []string {
+	if x != nil {
+		return x.DownServers
+	}
+	return nil
+}
+
+type PauseHaRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseHaRequest) Reset() {
+	*x = PauseHaRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseHaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseHaRequest) ProtoMessage() {}
+
+func (x *PauseHaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseHaRequest.ProtoReflect.Descriptor instead.
+func (*PauseHaRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{4}
+}
+
+type PauseHaResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *HaStatus              `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseHaResponse) Reset() {
+	*x = PauseHaResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseHaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseHaResponse) ProtoMessage() {}
+
+func (x *PauseHaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseHaResponse.ProtoReflect.Descriptor instead.
+func (*PauseHaResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PauseHaResponse) GetStatus() *HaStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+type ResumeHaRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeHaRequest) Reset() {
+	*x = ResumeHaRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeHaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeHaRequest) ProtoMessage() {}
+
+func (x *ResumeHaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeHaRequest.ProtoReflect.Descriptor instead.
+func (*ResumeHaRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{6}
+}
+
+type ResumeHaResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *HaStatus              `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeHaResponse) Reset() {
+	*x = ResumeHaResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeHaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeHaResponse) ProtoMessage() {}
+
+func (x *ResumeHaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeHaResponse.ProtoReflect.Descriptor instead.
+func (*ResumeHaResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ResumeHaResponse) GetStatus() *HaStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+type GetHaRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetHaRequest) Reset() {
+	*x = GetHaRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetHaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetHaRequest) ProtoMessage() {}
+
+func (x *GetHaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetHaRequest.ProtoReflect.Descriptor instead.
+func (*GetHaRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{8}
+}
+
+type GetHaResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *HaStatus              `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetHaResponse) Reset() {
+	*x = GetHaResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetHaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetHaResponse) ProtoMessage() {}
+
+func (x *GetHaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetHaResponse.ProtoReflect.Descriptor instead.
+func (*GetHaResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GetHaResponse) GetStatus() *HaStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
 type InitRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	ClusterName string                 `protobuf:"bytes,1,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
@@ -335,7 +639,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[3]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -347,7 +651,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[3]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -360,7 +664,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *InitRequest) GetClusterName() string {
@@ -429,7 +733,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[4]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -441,7 +745,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[4]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -454,7 +758,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *InitResponse) GetCluster() *Cluster {
@@ -491,7 +795,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[5]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +807,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[5]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +820,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JoinRequest) GetAddress() string {
@@ -585,7 +889,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[6]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -597,7 +901,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[6]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -610,7 +914,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *JoinResponse) GetCluster() *Cluster {
@@ -646,7 +950,7 @@ type AdmitRequest struct {
 
 func (x *AdmitRequest) Reset() {
 	*x = AdmitRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[7]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +962,7 @@ func (x *AdmitRequest) String() string {
 func (*AdmitRequest) ProtoMessage() {}
 
 func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[7]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +975,7 @@ func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitRequest.ProtoReflect.Descriptor instead.
 func (*AdmitRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AdmitRequest) GetToken() string {
@@ -723,7 +1027,7 @@ type AdmitResponse struct {
 
 func (x *AdmitResponse) Reset() {
 	*x = AdmitResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[8]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -735,7 +1039,7 @@ func (x *AdmitResponse) String() string {
 func (*AdmitResponse) ProtoMessage() {}
 
 func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[8]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -748,7 +1052,7 @@ func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitResponse.ProtoReflect.Descriptor instead.
 func (*AdmitResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AdmitResponse) GetCluster() *Cluster {
@@ -793,7 +1097,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[9]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -805,7 +1109,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[9]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -818,7 +1122,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RenewCertificateRequest) GetCertificatePem() string {
@@ -844,7 +1148,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[10]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +1160,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[10]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,7 +1173,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RenewCertificateResponse) GetCertificatePem() string {
@@ -887,7 +1191,7 @@ type RotateCaRequest struct {
 
 func (x *RotateCaRequest) Reset() {
 	*x = RotateCaRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[11]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -899,7 +1203,7 @@ func (x *RotateCaRequest) String() string {
 func (*RotateCaRequest) ProtoMessage() {}
 
 func (x *RotateCaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[11]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -912,7 +1216,7 @@ func (x *RotateCaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateCaRequest.ProtoReflect.Descriptor instead.
 func (*RotateCaRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{18}
 }
 
 type RotateCaResponse struct {
@@ -924,7 +1228,7 @@ type RotateCaResponse struct {
 
 func (x *RotateCaResponse) Reset() {
 	*x = RotateCaResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[12]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +1240,7 @@ func (x *RotateCaResponse) String() string {
 func (*RotateCaResponse) ProtoMessage() {}
 
 func (x *RotateCaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[12]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -949,7 +1253,7 @@ func (x *RotateCaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateCaResponse.ProtoReflect.Descriptor instead.
 func (*RotateCaResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RotateCaResponse) GetCluster() *Cluster {
@@ -967,7 +1271,7 @@ type BackupClusterRequest struct {
 
 func (x *BackupClusterRequest) Reset() {
 	*x = BackupClusterRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[13]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -979,7 +1283,7 @@ func (x *BackupClusterRequest) String() string {
 func (*BackupClusterRequest) ProtoMessage() {}
 
 func (x *BackupClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[13]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -992,7 +1296,7 @@ func (x *BackupClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupClusterRequest.ProtoReflect.Descriptor instead.
 func (*BackupClusterRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{20}
 }
 
 type BackupClusterResponse struct {
@@ -1004,7 +1308,7 @@ type BackupClusterResponse struct {
 
 func (x *BackupClusterResponse) Reset() {
 	*x = BackupClusterResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[14]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1016,7 +1320,7 @@ func (x *BackupClusterResponse) String() string {
 func (*BackupClusterResponse) ProtoMessage() {}
 
 func (x *BackupClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[14]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1029,7 +1333,7 @@ func (x *BackupClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupClusterResponse.ProtoReflect.Descriptor instead.
 func (*BackupClusterResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BackupClusterResponse) GetData() []byte {
@@ -1047,7 +1351,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[15]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1059,7 +1363,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[15]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1072,7 +1376,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{22}
 }
 
 type StatusResponse struct {
@@ -1116,7 +1420,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[16]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1432,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[16]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1445,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StatusResponse) GetState() ClusterState {
@@ -1305,7 +1609,7 @@ type Survivability struct {
 
 func (x *Survivability) Reset() {
 	*x = Survivability{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1317,7 +1621,7 @@ func (x *Survivability) String() string {
 func (*Survivability) ProtoMessage() {}
 
 func (x *Survivability) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[17]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1330,7 +1634,7 @@ func (x *Survivability) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survivability.ProtoReflect.Descriptor instead.
 func (*Survivability) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Survivability) GetServers() uint32 {
@@ -1389,7 +1693,7 @@ type SpareCapacity struct {
 
 func (x *SpareCapacity) Reset() {
 	*x = SpareCapacity{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1705,7 @@ func (x *SpareCapacity) String() string {
 func (*SpareCapacity) ProtoMessage() {}
 
 func (x *SpareCapacity) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[18]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1718,7 @@ func (x *SpareCapacity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpareCapacity.ProtoReflect.Descriptor instead.
 func (*SpareCapacity) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SpareCapacity) GetServers() uint32 {
@@ -1459,7 +1763,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1775,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[19]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1788,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CreateTokenRequest) GetTtl() *durationpb.Duration {
@@ -1523,7 +1827,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1839,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[20]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1852,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -1591,7 +1895,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +1907,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[21]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +1920,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListTokensRequest) GetPageSize() uint32 {
@@ -1644,7 +1948,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1960,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[22]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1973,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListTokensResponse) GetTokens() []*Token {
@@ -1695,7 +1999,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +2011,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[23]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +2024,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -1738,7 +2042,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +2054,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[24]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +2067,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{31}
 }
 
 type IssueClientCertificateRequest struct {
@@ -1779,7 +2083,7 @@ type IssueClientCertificateRequest struct {
 
 func (x *IssueClientCertificateRequest) Reset() {
 	*x = IssueClientCertificateRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1791,7 +2095,7 @@ func (x *IssueClientCertificateRequest) String() string {
 func (*IssueClientCertificateRequest) ProtoMessage() {}
 
 func (x *IssueClientCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[25]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1804,7 +2108,7 @@ func (x *IssueClientCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueClientCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueClientCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *IssueClientCertificateRequest) GetName() string {
@@ -1848,7 +2152,7 @@ type IssueClientCertificateResponse struct {
 
 func (x *IssueClientCertificateResponse) Reset() {
 	*x = IssueClientCertificateResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1860,7 +2164,7 @@ func (x *IssueClientCertificateResponse) String() string {
 func (*IssueClientCertificateResponse) ProtoMessage() {}
 
 func (x *IssueClientCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[26]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1873,7 +2177,7 @@ func (x *IssueClientCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueClientCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueClientCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *IssueClientCertificateResponse) GetCertificatePem() string {
@@ -1911,7 +2215,7 @@ type ListClientsRequest struct {
 
 func (x *ListClientsRequest) Reset() {
 	*x = ListClientsRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +2227,7 @@ func (x *ListClientsRequest) String() string {
 func (*ListClientsRequest) ProtoMessage() {}
 
 func (x *ListClientsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[27]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2240,7 @@ func (x *ListClientsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClientsRequest.ProtoReflect.Descriptor instead.
 func (*ListClientsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListClientsRequest) GetPageSize() uint32 {
@@ -1971,7 +2275,7 @@ type ListClientsResponse struct {
 
 func (x *ListClientsResponse) Reset() {
 	*x = ListClientsResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2287,7 @@ func (x *ListClientsResponse) String() string {
 func (*ListClientsResponse) ProtoMessage() {}
 
 func (x *ListClientsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[28]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2300,7 @@ func (x *ListClientsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClientsResponse.ProtoReflect.Descriptor instead.
 func (*ListClientsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListClientsResponse) GetClients() []*ClientCertificate {
@@ -2023,7 +2327,7 @@ type RevokeClientRequest struct {
 
 func (x *RevokeClientRequest) Reset() {
 	*x = RevokeClientRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2035,7 +2339,7 @@ func (x *RevokeClientRequest) String() string {
 func (*RevokeClientRequest) ProtoMessage() {}
 
 func (x *RevokeClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[29]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2048,7 +2352,7 @@ func (x *RevokeClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClientRequest.ProtoReflect.Descriptor instead.
 func (*RevokeClientRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RevokeClientRequest) GetClient() string {
@@ -2067,7 +2371,7 @@ type RevokeClientResponse struct {
 
 func (x *RevokeClientResponse) Reset() {
 	*x = RevokeClientResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +2383,7 @@ func (x *RevokeClientResponse) String() string {
 func (*RevokeClientResponse) ProtoMessage() {}
 
 func (x *RevokeClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[30]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2396,7 @@ func (x *RevokeClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeClientResponse.ProtoReflect.Descriptor instead.
 func (*RevokeClientResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RevokeClientResponse) GetRevoked() []*ClientCertificate {
@@ -2112,7 +2416,7 @@ type ShowBalanceRequest struct {
 
 func (x *ShowBalanceRequest) Reset() {
 	*x = ShowBalanceRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2428,7 @@ func (x *ShowBalanceRequest) String() string {
 func (*ShowBalanceRequest) ProtoMessage() {}
 
 func (x *ShowBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[31]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2441,7 @@ func (x *ShowBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBalanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ShowBalanceRequest) GetAssumeRequested() bool {
@@ -2171,7 +2475,7 @@ type ShowBalanceResponse struct {
 
 func (x *ShowBalanceResponse) Reset() {
 	*x = ShowBalanceResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2487,7 @@ func (x *ShowBalanceResponse) String() string {
 func (*ShowBalanceResponse) ProtoMessage() {}
 
 func (x *ShowBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[32]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2500,7 @@ func (x *ShowBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBalanceResponse.ProtoReflect.Descriptor instead.
 func (*ShowBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ShowBalanceResponse) GetBalance() Balance {
@@ -2273,7 +2577,7 @@ type BalanceServer struct {
 
 func (x *BalanceServer) Reset() {
 	*x = BalanceServer{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2589,7 @@ func (x *BalanceServer) String() string {
 func (*BalanceServer) ProtoMessage() {}
 
 func (x *BalanceServer) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[33]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2602,7 @@ func (x *BalanceServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceServer.ProtoReflect.Descriptor instead.
 func (*BalanceServer) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *BalanceServer) GetServerName() string {
@@ -2379,7 +2683,7 @@ type BalanceMove struct {
 
 func (x *BalanceMove) Reset() {
 	*x = BalanceMove{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2695,7 @@ func (x *BalanceMove) String() string {
 func (*BalanceMove) ProtoMessage() {}
 
 func (x *BalanceMove) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[34]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2708,7 @@ func (x *BalanceMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceMove.ProtoReflect.Descriptor instead.
 func (*BalanceMove) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BalanceMove) GetMachineName() string {
@@ -2501,7 +2805,7 @@ type ShutdownProgress struct {
 
 func (x *ShutdownProgress) Reset() {
 	*x = ShutdownProgress{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2513,7 +2817,7 @@ func (x *ShutdownProgress) String() string {
 func (*ShutdownProgress) ProtoMessage() {}
 
 func (x *ShutdownProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[35]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2526,7 +2830,7 @@ func (x *ShutdownProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShutdownProgress.ProtoReflect.Descriptor instead.
 func (*ShutdownProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ShutdownProgress) GetPhase() ShutdownPhase {
@@ -2565,7 +2869,7 @@ type ShutDownClusterRequest struct {
 
 func (x *ShutDownClusterRequest) Reset() {
 	*x = ShutDownClusterRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2881,7 @@ func (x *ShutDownClusterRequest) String() string {
 func (*ShutDownClusterRequest) ProtoMessage() {}
 
 func (x *ShutDownClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[36]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2894,7 @@ func (x *ShutDownClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShutDownClusterRequest.ProtoReflect.Descriptor instead.
 func (*ShutDownClusterRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{36}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{43}
 }
 
 type ShutDownClusterResponse struct {
@@ -2602,7 +2906,7 @@ type ShutDownClusterResponse struct {
 
 func (x *ShutDownClusterResponse) Reset() {
 	*x = ShutDownClusterResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2918,7 @@ func (x *ShutDownClusterResponse) String() string {
 func (*ShutDownClusterResponse) ProtoMessage() {}
 
 func (x *ShutDownClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[37]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2931,7 @@ func (x *ShutDownClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShutDownClusterResponse.ProtoReflect.Descriptor instead.
 func (*ShutDownClusterResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{37}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ShutDownClusterResponse) GetShutdown() *ShutdownProgress {
@@ -2645,7 +2949,7 @@ type CancelClusterShutdownRequest struct {
 
 func (x *CancelClusterShutdownRequest) Reset() {
 	*x = CancelClusterShutdownRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2961,7 @@ func (x *CancelClusterShutdownRequest) String() string {
 func (*CancelClusterShutdownRequest) ProtoMessage() {}
 
 func (x *CancelClusterShutdownRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[38]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2974,7 @@ func (x *CancelClusterShutdownRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelClusterShutdownRequest.ProtoReflect.Descriptor instead.
 func (*CancelClusterShutdownRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{38}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{45}
 }
 
 type CancelClusterShutdownResponse struct {
@@ -2683,7 +2987,7 @@ type CancelClusterShutdownResponse struct {
 
 func (x *CancelClusterShutdownResponse) Reset() {
 	*x = CancelClusterShutdownResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2999,7 @@ func (x *CancelClusterShutdownResponse) String() string {
 func (*CancelClusterShutdownResponse) ProtoMessage() {}
 
 func (x *CancelClusterShutdownResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[39]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +3012,7 @@ func (x *CancelClusterShutdownResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelClusterShutdownResponse.ProtoReflect.Descriptor instead.
 func (*CancelClusterShutdownResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{39}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CancelClusterShutdownResponse) GetCanceled() bool {
@@ -2726,7 +3030,7 @@ type RunBalanceRequest struct {
 
 func (x *RunBalanceRequest) Reset() {
 	*x = RunBalanceRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +3042,7 @@ func (x *RunBalanceRequest) String() string {
 func (*RunBalanceRequest) ProtoMessage() {}
 
 func (x *RunBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[40]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +3055,7 @@ func (x *RunBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBalanceRequest.ProtoReflect.Descriptor instead.
 func (*RunBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{40}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{47}
 }
 
 type RunBalanceResponse struct {
@@ -2766,7 +3070,7 @@ type RunBalanceResponse struct {
 
 func (x *RunBalanceResponse) Reset() {
 	*x = RunBalanceResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +3082,7 @@ func (x *RunBalanceResponse) String() string {
 func (*RunBalanceResponse) ProtoMessage() {}
 
 func (x *RunBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[41]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +3095,7 @@ func (x *RunBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBalanceResponse.ProtoReflect.Descriptor instead.
 func (*RunBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{41}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RunBalanceResponse) GetMoves() []*BalanceMove {
@@ -2816,7 +3120,7 @@ type CheckUpgradeRequest struct {
 
 func (x *CheckUpgradeRequest) Reset() {
 	*x = CheckUpgradeRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +3132,7 @@ func (x *CheckUpgradeRequest) String() string {
 func (*CheckUpgradeRequest) ProtoMessage() {}
 
 func (x *CheckUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[42]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +3145,7 @@ func (x *CheckUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{42}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{49}
 }
 
 type CheckUpgradeResponse struct {
@@ -2860,7 +3164,7 @@ type CheckUpgradeResponse struct {
 
 func (x *CheckUpgradeResponse) Reset() {
 	*x = CheckUpgradeResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2872,7 +3176,7 @@ func (x *CheckUpgradeResponse) String() string {
 func (*CheckUpgradeResponse) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[43]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2885,7 +3189,7 @@ func (x *CheckUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{43}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CheckUpgradeResponse) GetReady() bool {
@@ -2931,7 +3235,7 @@ type SimulateRequest struct {
 
 func (x *SimulateRequest) Reset() {
 	*x = SimulateRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2943,7 +3247,7 @@ func (x *SimulateRequest) String() string {
 func (*SimulateRequest) ProtoMessage() {}
 
 func (x *SimulateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[44]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2956,7 +3260,7 @@ func (x *SimulateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateRequest.ProtoReflect.Descriptor instead.
 func (*SimulateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{44}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SimulateRequest) GetLose() []string {
@@ -3002,7 +3306,7 @@ type SimulateResponse struct {
 
 func (x *SimulateResponse) Reset() {
 	*x = SimulateResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3014,7 +3318,7 @@ func (x *SimulateResponse) String() string {
 func (*SimulateResponse) ProtoMessage() {}
 
 func (x *SimulateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[45]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3027,7 +3331,7 @@ func (x *SimulateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse.ProtoReflect.Descriptor instead.
 func (*SimulateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{45}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SimulateResponse) GetBefore() *SimulateResponse_Summary {
@@ -3097,7 +3401,7 @@ type GetSupportBundleRequest struct {
 
 func (x *GetSupportBundleRequest) Reset() {
 	*x = GetSupportBundleRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[46]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3109,7 +3413,7 @@ func (x *GetSupportBundleRequest) String() string {
 func (*GetSupportBundleRequest) ProtoMessage() {}
 
 func (x *GetSupportBundleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[46]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3122,7 +3426,7 @@ func (x *GetSupportBundleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSupportBundleRequest.ProtoReflect.Descriptor instead.
 func (*GetSupportBundleRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{46}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetSupportBundleRequest) GetDirectory() string {
@@ -3146,7 +3450,7 @@ type GetSupportBundleResponse struct {
 
 func (x *GetSupportBundleResponse) Reset() {
 	*x = GetSupportBundleResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[47]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3158,7 +3462,7 @@ func (x *GetSupportBundleResponse) String() string {
 func (*GetSupportBundleResponse) ProtoMessage() {}
 
 func (x *GetSupportBundleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[47]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3171,7 +3475,7 @@ func (x *GetSupportBundleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSupportBundleResponse.ProtoReflect.Descriptor instead.
 func (*GetSupportBundleResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{47}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetSupportBundleResponse) GetData() []byte {
@@ -3208,7 +3512,7 @@ type CheckUpgradeResponse_Step struct {
 
 func (x *CheckUpgradeResponse_Step) Reset() {
 	*x = CheckUpgradeResponse_Step{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[48]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3220,7 +3524,7 @@ func (x *CheckUpgradeResponse_Step) String() string {
 func (*CheckUpgradeResponse_Step) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[48]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3233,7 +3537,7 @@ func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeResponse_Step.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeResponse_Step) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{43, 0}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{50, 0}
 }
 
 func (x *CheckUpgradeResponse_Step) GetServer() string {
@@ -3284,7 +3588,7 @@ type SimulateResponse_Summary struct {
 
 func (x *SimulateResponse_Summary) Reset() {
 	*x = SimulateResponse_Summary{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3296,7 +3600,7 @@ func (x *SimulateResponse_Summary) String() string {
 func (*SimulateResponse_Summary) ProtoMessage() {}
 
 func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3309,7 +3613,7 @@ func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse_Summary.ProtoReflect.Descriptor instead.
 func (*SimulateResponse_Summary) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{45, 0}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{52, 0}
 }
 
 func (x *SimulateResponse_Summary) GetServers() uint32 {
@@ -3386,7 +3690,7 @@ type SimulateResponse_Problem struct {
 
 func (x *SimulateResponse_Problem) Reset() {
 	*x = SimulateResponse_Problem{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3702,7 @@ func (x *SimulateResponse_Problem) String() string {
 func (*SimulateResponse_Problem) ProtoMessage() {}
 
 func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3715,7 @@ func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse_Problem.ProtoReflect.Descriptor instead.
 func (*SimulateResponse_Problem) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{45, 1}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{52, 1}
 }
 
 func (x *SimulateResponse_Problem) GetName() string {
@@ -3446,7 +3750,20 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\vupdate_mask\x18\x02 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
 	"updateMask\"A\n" +
 	"\x12SetClusterResponse\x12+\n" +
-	"\acluster\x18\x01 \x01(\v2\x11.argon.v1.ClusterR\acluster\"\x86\x02\n" +
+	"\acluster\x18\x01 \x01(\v2\x11.argon.v1.ClusterR\acluster\"\x8a\x01\n" +
+	"\bHaStatus\x122\n" +
+	"\x06paused\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x06paused\x12'\n" +
+	"\x0fpending_servers\x18\x02 \x03(\tR\x0ependingServers\x12!\n" +
+	"\fdown_servers\x18\x03 \x03(\tR\vdownServers\"\x10\n" +
+	"\x0ePauseHaRequest\"=\n" +
+	"\x0fPauseHaResponse\x12*\n" +
+	"\x06status\x18\x01 \x01(\v2\x12.argon.v1.HaStatusR\x06status\"\x11\n" +
+	"\x0fResumeHaRequest\">\n" +
+	"\x10ResumeHaResponse\x12*\n" +
+	"\x06status\x18\x01 \x01(\v2\x12.argon.v1.HaStatusR\x06status\"\x0e\n" +
+	"\fGetHaRequest\";\n" +
+	"\rGetHaResponse\x12*\n" +
+	"\x06status\x18\x01 \x01(\v2\x12.argon.v1.HaStatusR\x06status\"\x86\x02\n" +
 	"\vInitRequest\x12!\n" +
 	"\fcluster_name\x18\x01 \x01(\tR\vclusterName\x12\x1f\n" +
 	"\vserver_name\x18\x02 \x01(\tR\n" +
@@ -3678,7 +3995,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xe6\x0f\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xdc\x11\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -3707,7 +4024,13 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x06client\x10\b\x18\x01\x12Z\n" +
 	"\n" +
 	"SetCluster\x12\x1b.argon.v1.SetClusterRequest\x1a\x1c.argon.v1.SetClusterResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\a\x18\x01\x12]\n" +
+	"\acluster\x10\a\x18\x01\x12Q\n" +
+	"\aPauseHa\x12\x18.argon.v1.PauseHaRequest\x1a\x19.argon.v1.PauseHaResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x05\x18\x01\x12T\n" +
+	"\bResumeHa\x12\x19.argon.v1.ResumeHaRequest\x1a\x1a.argon.v1.ResumeHaResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x05\x18\x01\x12K\n" +
+	"\x05GetHa\x12\x16.argon.v1.GetHaRequest\x1a\x17.argon.v1.GetHaResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\acluster\x10\x01\x18\x01\x12]\n" +
 	"\vShowBalance\x12\x1c.argon.v1.ShowBalanceRequest\x1a\x1d.argon.v1.ShowBalanceResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x01\x18\x01\x12Z\n" +
 	"\n" +
@@ -3739,169 +4062,186 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
 	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
 	(*CatalogUsage)(nil),                   // 2: argon.v1.CatalogUsage
 	(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
 	(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
-	(*InitRequest)(nil),                    // 5: argon.v1.InitRequest
-	(*InitResponse)(nil),                   // 6: argon.v1.InitResponse
-	(*JoinRequest)(nil),                    // 7: argon.v1.JoinRequest
-	(*JoinResponse)(nil),                   // 8: argon.v1.JoinResponse
-	(*AdmitRequest)(nil),                   // 9: argon.v1.AdmitRequest
-	(*AdmitResponse)(nil),                  // 10: argon.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),        // 11: argon.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil),       // 12: argon.v1.RenewCertificateResponse
-	(*RotateCaRequest)(nil),                // 13: argon.v1.RotateCaRequest
-	(*RotateCaResponse)(nil),               // 14: argon.v1.RotateCaResponse
-	(*BackupClusterRequest)(nil),           // 15: argon.v1.BackupClusterRequest
-	(*BackupClusterResponse)(nil),          // 16: argon.v1.BackupClusterResponse
-	(*StatusRequest)(nil),                  // 17: argon.v1.StatusRequest
-	(*StatusResponse)(nil),                 // 18: argon.v1.StatusResponse
-	(*Survivability)(nil),                  // 19: argon.v1.Survivability
-	(*SpareCapacity)(nil),                  // 20: argon.v1.SpareCapacity
-	(*CreateTokenRequest)(nil),             // 21: argon.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),            // 22: argon.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),              // 23: argon.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),             // 24: argon.v1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),             // 25: argon.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),            // 26: argon.v1.DeleteTokenResponse
-	(*IssueClientCertificateRequest)(nil),  // 27: argon.v1.IssueClientCertificateRequest
-	(*IssueClientCertificateResponse)(nil), // 28: argon.v1.IssueClientCertificateResponse
-	(*ListClientsRequest)(nil),             // 29: argon.v1.ListClientsRequest
-	(*ListClientsResponse)(nil),            // 30: argon.v1.ListClientsResponse
-	(*RevokeClientRequest)(nil),            // 31: argon.v1.RevokeClientRequest
-	(*RevokeClientResponse)(nil),           // 32: argon.v1.RevokeClientResponse
-	(*ShowBalanceRequest)(nil),             // 33: argon.v1.ShowBalanceRequest
-	(*ShowBalanceResponse)(nil),            // 34: argon.v1.ShowBalanceResponse
-	(*BalanceServer)(nil),                  // 35: argon.v1.BalanceServer
-	(*BalanceMove)(nil),                    // 36: argon.v1.BalanceMove
-	(*ShutdownProgress)(nil),               // 37: argon.v1.ShutdownProgress
-	(*ShutDownClusterRequest)(nil),         // 38: argon.v1.ShutDownClusterRequest
-	(*ShutDownClusterResponse)(nil),        // 39: argon.v1.ShutDownClusterResponse
-	(*CancelClusterShutdownRequest)(nil),   // 40: argon.v1.CancelClusterShutdownRequest
-	(*CancelClusterShutdownResponse)(nil),  // 41: argon.v1.CancelClusterShutdownResponse
-	(*RunBalanceRequest)(nil),              // 42: argon.v1.RunBalanceRequest
-	(*RunBalanceResponse)(nil),             // 43: argon.v1.RunBalanceResponse
-	(*CheckUpgradeRequest)(nil),            // 44: argon.v1.CheckUpgradeRequest
-	(*CheckUpgradeResponse)(nil),           // 45: argon.v1.CheckUpgradeResponse
-	(*SimulateRequest)(nil),                // 46: argon.v1.SimulateRequest
-	(*SimulateResponse)(nil),               // 47: argon.v1.SimulateResponse
-	(*GetSupportBundleRequest)(nil),        // 48: argon.v1.GetSupportBundleRequest
-	(*GetSupportBundleResponse)(nil),       // 49: argon.v1.GetSupportBundleResponse
-	(*CheckUpgradeResponse_Step)(nil),      // 50: argon.v1.CheckUpgradeResponse.Step
-	(*SimulateResponse_Summary)(nil),       // 51: argon.v1.SimulateResponse.Summary
-	(*SimulateResponse_Problem)(nil),       // 52: argon.v1.SimulateResponse.Problem
-	(*Settings)(nil),                       // 53: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 54: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 55: argon.v1.Cluster
-	(*Server)(nil),                         // 56: argon.v1.Server
-	(Role)(0),                              // 57: argon.v1.Role
-	(*ServerView)(nil),                     // 58: argon.v1.ServerView
-	(*Hint)(nil),                           // 59: argon.v1.Hint
-	(*durationpb.Duration)(nil),            // 60: google.protobuf.Duration
-	(*Token)(nil),                          // 61: argon.v1.Token
-	(*ClientCertificate)(nil),              // 62: argon.v1.ClientCertificate
-	(Balance)(0),                           // 63: argon.v1.Balance
-	(*timestamppb.Timestamp)(nil),          // 64: google.protobuf.Timestamp
-	(ShutdownPhase)(0),                     // 65: argon.v1.ShutdownPhase
+	(*HaStatus)(nil),                       // 5: argon.v1.HaStatus
+	(*PauseHaRequest)(nil),                 // 6: argon.v1.PauseHaRequest
+	(*PauseHaResponse)(nil),                // 7: argon.v1.PauseHaResponse
+	(*ResumeHaRequest)(nil),                // 8: argon.v1.ResumeHaRequest
+	(*ResumeHaResponse)(nil),               // 9: argon.v1.ResumeHaResponse
+	(*GetHaRequest)(nil),                   // 10: argon.v1.GetHaRequest
+	(*GetHaResponse)(nil),                  // 11: argon.v1.GetHaResponse
+	(*InitRequest)(nil),                    // 12: argon.v1.InitRequest
+	(*InitResponse)(nil),                   // 13: argon.v1.InitResponse
+	(*JoinRequest)(nil),                    // 14: argon.v1.JoinRequest
+	(*JoinResponse)(nil),                   // 15: argon.v1.JoinResponse
+	(*AdmitRequest)(nil),                   // 16: argon.v1.AdmitRequest
+	(*AdmitResponse)(nil),                  // 17: argon.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),        // 18: argon.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),       // 19: argon.v1.RenewCertificateResponse
+	(*RotateCaRequest)(nil),                // 20: argon.v1.RotateCaRequest
+	(*RotateCaResponse)(nil),               // 21: argon.v1.RotateCaResponse
+	(*BackupClusterRequest)(nil),           // 22: argon.v1.BackupClusterRequest
+	(*BackupClusterResponse)(nil),          // 23: argon.v1.BackupClusterResponse
+	(*StatusRequest)(nil),                  // 24: argon.v1.StatusRequest
+	(*StatusResponse)(nil),                 // 25: argon.v1.StatusResponse
+	(*Survivability)(nil),                  // 26: argon.v1.Survivability
+	(*SpareCapacity)(nil),                  // 27: argon.v1.SpareCapacity
+	(*CreateTokenRequest)(nil),             // 28: argon.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),            // 29: argon.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),              // 30: argon.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),             // 31: argon.v1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),             // 32: argon.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),            // 33: argon.v1.DeleteTokenResponse
+	(*IssueClientCertificateRequest)(nil),  // 34: argon.v1.IssueClientCertificateRequest
+	(*IssueClientCertificateResponse)(nil), // 35: argon.v1.IssueClientCertificateResponse
+	(*ListClientsRequest)(nil),             // 36: argon.v1.ListClientsRequest
+	(*ListClientsResponse)(nil),            // 37: argon.v1.ListClientsResponse
+	(*RevokeClientRequest)(nil),            // 38: argon.v1.RevokeClientRequest
+	(*RevokeClientResponse)(nil),           // 39: argon.v1.RevokeClientResponse
+	(*ShowBalanceRequest)(nil),             // 40: argon.v1.ShowBalanceRequest
+	(*ShowBalanceResponse)(nil),            // 41: argon.v1.ShowBalanceResponse
+	(*BalanceServer)(nil),                  // 42: argon.v1.BalanceServer
+	(*BalanceMove)(nil),                    // 43: argon.v1.BalanceMove
+	(*ShutdownProgress)(nil),               // 44: argon.v1.ShutdownProgress
+	(*ShutDownClusterRequest)(nil),         // 45: argon.v1.ShutDownClusterRequest
+	(*ShutDownClusterResponse)(nil),        // 46: argon.v1.ShutDownClusterResponse
+	(*CancelClusterShutdownRequest)(nil),   // 47: argon.v1.CancelClusterShutdownRequest
+	(*CancelClusterShutdownResponse)(nil),  // 48: argon.v1.CancelClusterShutdownResponse
+	(*RunBalanceRequest)(nil),              // 49: argon.v1.RunBalanceRequest
+	(*RunBalanceResponse)(nil),             // 50: argon.v1.RunBalanceResponse
+	(*CheckUpgradeRequest)(nil),            // 51: argon.v1.CheckUpgradeRequest
+	(*CheckUpgradeResponse)(nil),           // 52: argon.v1.CheckUpgradeResponse
+	(*SimulateRequest)(nil),                // 53: argon.v1.SimulateRequest
+	(*SimulateResponse)(nil),               // 54: argon.v1.SimulateResponse
+	(*GetSupportBundleRequest)(nil),        // 55: argon.v1.GetSupportBundleRequest
+	(*GetSupportBundleResponse)(nil),       // 56: argon.v1.GetSupportBundleResponse
+	(*CheckUpgradeResponse_Step)(nil),      // 57: argon.v1.CheckUpgradeResponse.Step
+	(*SimulateResponse_Summary)(nil),       // 58: argon.v1.SimulateResponse.Summary
+	(*SimulateResponse_Problem)(nil),       // 59: argon.v1.SimulateResponse.Problem
+	(*Settings)(nil),                       // 60: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 61: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 62: argon.v1.Cluster
+	(*timestamppb.Timestamp)(nil),          // 63: google.protobuf.Timestamp
+	(*Server)(nil),                         // 64: argon.v1.Server
+	(Role)(0),                              // 65: argon.v1.Role
+	(*ServerView)(nil),                     // 66: argon.v1.ServerView
+	(*Hint)(nil),                           // 67: argon.v1.Hint
+	(*durationpb.Duration)(nil),            // 68: google.protobuf.Duration
+	(*Token)(nil),                          // 69: argon.v1.Token
+	(*ClientCertificate)(nil),              // 70: argon.v1.ClientCertificate
+	(Balance)(0),                           // 71: argon.v1.Balance
+	(ShutdownPhase)(0),                     // 72: argon.v1.ShutdownPhase
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
-	53, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
-	54, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	55, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	53, // 3: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
-	55, // 4: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
-	56, // 5: argon.v1.InitResponse.server:type_name -> argon.v1.Server
-	57, // 6: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
-	55, // 7: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
-	56, // 8: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
-	56, // 9: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	57, // 10: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
-	55, // 11: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	56, // 12: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	55, // 13: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
-	0,  // 14: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	55, // 15: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	56, // 16: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	58, // 17: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
-	2,  // 18: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
-	20, // 19: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
-	19, // 20: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
-	37, // 21: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
-	59, // 22: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
-	1,  // 23: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	60, // 24: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	57, // 25: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	61, // 26: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	61, // 27: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	60, // 28: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	62, // 29: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	62, // 30: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	63, // 31: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
-	35, // 32: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
-	36, // 33: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	64, // 34: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	60, // 35: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
-	59, // 36: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
-	65, // 37: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
-	37, // 38: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
-	36, // 39: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	50, // 40: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
-	59, // 41: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
-	51, // 42: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
-	51, // 43: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
-	52, // 44: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
-	52, // 45: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
-	5,  // 46: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	7,  // 47: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	9,  // 48: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	11, // 49: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	13, // 50: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	17, // 51: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	21, // 52: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	23, // 53: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	25, // 54: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	27, // 55: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	29, // 56: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	31, // 57: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 58: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	33, // 59: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	42, // 60: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	38, // 61: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
-	40, // 62: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
-	15, // 63: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	44, // 64: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
-	46, // 65: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
-	48, // 66: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
-	6,  // 67: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	8,  // 68: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	10, // 69: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	12, // 70: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	14, // 71: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	18, // 72: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	22, // 73: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	24, // 74: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	26, // 75: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	28, // 76: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	30, // 77: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	32, // 78: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 79: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	34, // 80: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	43, // 81: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	39, // 82: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
-	41, // 83: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
-	16, // 84: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	45, // 85: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
-	47, // 86: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
-	49, // 87: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
-	67, // [67:88] is the sub-list for method output_type
-	46, // [46:67] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	60, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
+	61, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	62, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	63, // 3: argon.v1.HaStatus.paused:type_name -> google.protobuf.Timestamp
+	5,  // 4: argon.v1.PauseHaResponse.status:type_name -> argon.v1.HaStatus
+	5,  // 5: argon.v1.ResumeHaResponse.status:type_name -> argon.v1.HaStatus
+	5,  // 6: argon.v1.GetHaResponse.status:type_name -> argon.v1.HaStatus
+	60, // 7: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
+	62, // 8: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
+	64, // 9: argon.v1.InitResponse.server:type_name -> argon.v1.Server
+	65, // 10: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
+	62, // 11: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
+	64, // 12: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
+	64, // 13: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
+	65, // 14: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
+	62, // 15: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	64, // 16: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	62, // 17: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
+	0,  // 18: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
+	62, // 19: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	64, // 20: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	66, // 21: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	2,  // 22: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
+	27, // 23: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
+	26, // 24: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
+	44, // 25: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
+	67, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
+	1,  // 27: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
+	68, // 28: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	65, // 29: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	69, // 30: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	69, // 31: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	68, // 32: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	70, // 33: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	70, // 34: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	71, // 35: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	42, // 36: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
+	43, // 37: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	63, // 38: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	68, // 39: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	67, // 40: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
+	72, // 41: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
+	44, // 42: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
+	43, // 43: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	57, // 44: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	67, // 45: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
+	58, // 46: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	58, // 47: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	59, // 48: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	59, // 49: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	12, // 50: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	14, // 51: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	16, // 52: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	18, // 53: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	20, // 54: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
+	24, // 55: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	28, // 56: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	30, // 57: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	32, // 58: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	34, // 59: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	36, // 60: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	38, // 61: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 62: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	6,  // 63: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
+	8,  // 64: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
+	10, // 65: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
+	40, // 66: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	49, // 67: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	45, // 68: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
+	47, // 69: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
+	22, // 70: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	51, // 71: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	53, // 72: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	55, // 73: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	13, // 74: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	15, // 75: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	17, // 76: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	19, // 77: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	21, // 78: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	25, // 79: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	29, // 80: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	31, // 81: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	33, // 82: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	35, // 83: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	37, // 84: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	39, // 85: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 86: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	7,  // 87: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
+	9,  // 88: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
+	11, // 89: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
+	41, // 90: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	50, // 91: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	46, // 92: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
+	48, // 93: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
+	23, // 94: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	52, // 95: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	54, // 96: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	56, // 97: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	74, // [74:98] is the sub-list for method output_type
+	50, // [50:74] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -3920,7 +4260,7 @@ func file_argon_v1_cluster_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_service_proto_rawDesc), len(file_argon_v1_cluster_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   51,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

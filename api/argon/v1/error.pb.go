@@ -59,7 +59,7 @@ const (
 	RemedyAction_REMEDY_ACTION_STOP RemedyAction = 12
 	// Stop the machine immediately and discard its saved memory.
 	RemedyAction_REMEDY_ACTION_FORCE_STOP RemedyAction = 13
-	// Resume the suspended machine.
+	// Resume the suspended machine, or for the kind "cluster" high availability.
 	RemedyAction_REMEDY_ACTION_RESUME RemedyAction = 14
 	// Create a new machine from the checkpoint.
 	RemedyAction_REMEDY_ACTION_CLONE_CHECKPOINT RemedyAction = 15
@@ -136,6 +136,8 @@ const (
 	// Change the machine's virtual hardware. The argument is a list of settings, such as
 	// "hardware=legacy,disk-bus=ide,chipset=pc".
 	RemedyAction_REMEDY_ACTION_CHANGE_HARDWARE RemedyAction = 49
+	// Confirm that the lost server is powered off.
+	RemedyAction_REMEDY_ACTION_CONFIRM_OFF RemedyAction = 60
 )
 
 // Enum value maps for RemedyAction.
@@ -191,6 +193,7 @@ var (
 		47: "REMEDY_ACTION_PUBLISH_PORT",
 		48: "REMEDY_ACTION_ASK_VOTER",
 		49: "REMEDY_ACTION_CHANGE_HARDWARE",
+		60: "REMEDY_ACTION_CONFIRM_OFF",
 	}
 	RemedyAction_value = map[string]int32{
 		"REMEDY_ACTION_UNSPECIFIED":            0,
@@ -243,6 +246,7 @@ var (
 		"REMEDY_ACTION_PUBLISH_PORT":           47,
 		"REMEDY_ACTION_ASK_VOTER":              48,
 		"REMEDY_ACTION_CHANGE_HARDWARE":        49,
+		"REMEDY_ACTION_CONFIRM_OFF":            60,
 	}
 )
 
@@ -679,7 +683,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
-	"\bargument\x18\x04 \x01(\tR\bargument*\xea\v\n" +
+	"\bargument\x18\x04 \x01(\tR\bargument*\x89\f\n" +
 	"\fRemedyAction\x12\x1d\n" +
 	"\x19REMEDY_ACTION_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12REMEDY_ACTION_LIST\x10\x01\x12 \n" +
@@ -731,7 +735,8 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x1aREMEDY_ACTION_JOIN_NETWORK\x10.\x12\x1e\n" +
 	"\x1aREMEDY_ACTION_PUBLISH_PORT\x10/\x12\x1b\n" +
 	"\x17REMEDY_ACTION_ASK_VOTER\x100\x12!\n" +
-	"\x1dREMEDY_ACTION_CHANGE_HARDWARE\x101*\xa8\x06\n" +
+	"\x1dREMEDY_ACTION_CHANGE_HARDWARE\x101\x12\x1d\n" +
+	"\x19REMEDY_ACTION_CONFIRM_OFF\x10<*\xa8\x06\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +

@@ -992,7 +992,7 @@ type MachineState int32
 const (
 	MachineState_MACHINE_STATE_UNSPECIFIED MachineState = 0
 	// The machine should run, but either no server can host it or its assigned server has not started
-	// it yet.
+	// it yet. A machine that waits for its lost server is also pending.
 	MachineState_MACHINE_STATE_PENDING  MachineState = 1
 	MachineState_MACHINE_STATE_STARTING MachineState = 2
 	MachineState_MACHINE_STATE_RUNNING  MachineState = 3
@@ -1374,8 +1374,9 @@ type MachineSpec struct {
 	// If unset, there are no limits.
 	Limits *Limits `protobuf:"bytes,8,opt,name=limits,proto3" json:"limits,omitempty"`
 	// The cloud-init data for the first boot, if any.
-	CloudInit *CloudInit     `protobuf:"bytes,9,opt,name=cloud_init,json=cloudInit,proto3" json:"cloud_init,omitempty"`
-	OnLoss    FailoverPolicy `protobuf:"varint,10,opt,name=on_loss,json=onLoss,proto3,enum=argon.v1.FailoverPolicy" json:"on_loss,omitempty"`
+	CloudInit *CloudInit `protobuf:"bytes,9,opt,name=cloud_init,json=cloudInit,proto3" json:"cloud_init,omitempty"`
+	// For a new workload, unspecified means STAY if it has a local volume, and otherwise RESTART.
+	OnLoss FailoverPolicy `protobuf:"varint,10,opt,name=on_loss,json=onLoss,proto3,enum=argon.v1.FailoverPolicy" json:"on_loss,omitempty"`
 	// checkpoint_interval is the time between automatic checkpoints in whole seconds; 0 disables them.
 	// checkpoints_kept is the number of automatic checkpoints to keep; for a new machine, 0 means 6.
 	CheckpointInterval *durationpb.Duration `protobuf:"bytes,11,opt,name=checkpoint_interval,json=checkpointInterval,proto3" json:"checkpoint_interval,omitempty"`

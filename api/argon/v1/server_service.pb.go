@@ -1926,6 +1926,104 @@ func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
 }
 
+type ConfirmServerOffRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Only list the workloads that would be released.
+	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmServerOffRequest) Reset() {
+	*x = ConfirmServerOffRequest{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmServerOffRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmServerOffRequest) ProtoMessage() {}
+
+func (x *ConfirmServerOffRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmServerOffRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmServerOffRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *ConfirmServerOffRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ConfirmServerOffRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type ConfirmServerOffResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of the released machines and app instances.
+	Released      []string `protobuf:"bytes,1,rep,name=released,proto3" json:"released,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmServerOffResponse) Reset() {
+	*x = ConfirmServerOffResponse{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmServerOffResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmServerOffResponse) ProtoMessage() {}
+
+func (x *ConfirmServerOffResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmServerOffResponse.ProtoReflect.Descriptor instead.
+func (*ConfirmServerOffResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ConfirmServerOffResponse) GetReleased() []string {
+	if x != nil {
+		return x.Released
+	}
+	return nil
+}
+
 type DrainServerRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1944,7 +2042,7 @@ type DrainServerRequest struct {
 
 func (x *DrainServerRequest) Reset() {
 	*x = DrainServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2054,7 @@ func (x *DrainServerRequest) String() string {
 func (*DrainServerRequest) ProtoMessage() {}
 
 func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2067,7 @@ func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerRequest.ProtoReflect.Descriptor instead.
 func (*DrainServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DrainServerRequest) GetName() string {
@@ -2016,7 +2114,7 @@ type DrainServerResponse struct {
 
 func (x *DrainServerResponse) Reset() {
 	*x = DrainServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2028,7 +2126,7 @@ func (x *DrainServerResponse) String() string {
 func (*DrainServerResponse) ProtoMessage() {}
 
 func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2041,7 +2139,7 @@ func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerResponse.ProtoReflect.Descriptor instead.
 func (*DrainServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DrainServerResponse) GetServer() *ServerView {
@@ -2063,7 +2161,7 @@ type ActivateServerRequest struct {
 
 func (x *ActivateServerRequest) Reset() {
 	*x = ActivateServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[31]
+	mi := &file_argon_v1_server_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2173,7 @@ func (x *ActivateServerRequest) String() string {
 func (*ActivateServerRequest) ProtoMessage() {}
 
 func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[31]
+	mi := &file_argon_v1_server_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2186,7 @@ func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerRequest.ProtoReflect.Descriptor instead.
 func (*ActivateServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ActivateServerRequest) GetName() string {
@@ -2114,7 +2212,7 @@ type ActivateServerResponse struct {
 
 func (x *ActivateServerResponse) Reset() {
 	*x = ActivateServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[32]
+	mi := &file_argon_v1_server_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2126,7 +2224,7 @@ func (x *ActivateServerResponse) String() string {
 func (*ActivateServerResponse) ProtoMessage() {}
 
 func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[32]
+	mi := &file_argon_v1_server_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2139,7 +2237,7 @@ func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerResponse.ProtoReflect.Descriptor instead.
 func (*ActivateServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ActivateServerResponse) GetServer() *ServerView {
@@ -2296,7 +2394,12 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"\x16\n" +
-	"\x14RemoveServerResponse\"\xa3\x01\n" +
+	"\x14RemoveServerResponse\"F\n" +
+	"\x17ConfirmServerOffRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"6\n" +
+	"\x18ConfirmServerOffResponse\x12\x1a\n" +
+	"\breleased\x18\x01 \x03(\tR\breleased\"\xa3\x01\n" +
 	"\x12DrainServerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bevacuate\x18\x02 \x01(\bR\bevacuate\x12\x1a\n" +
@@ -2309,15 +2412,16 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x99\n" +
-	"\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x86\v\n" +
 	"\rServerService\x12^\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x12\x8a\xb5\x18\x0e\n" +
 	"\x06server\x10\x01\x18\x01 \x01\x12X\n" +
 	"\tGetServer\x12\x1a.argon.v1.GetServerRequest\x1a\x1b.argon.v1.GetServerResponse\"\x12\x8a\xb5\x18\x0e\n" +
 	"\x06server\x10\x01\x18\x01 \x01\x12_\n" +
 	"\fRemoveServer\x12\x1d.argon.v1.RemoveServerRequest\x1a\x1e.argon.v1.RemoveServerResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\b\x18\x01\x12\\\n" +
+	"\x06server\x10\b\x18\x01\x12k\n" +
+	"\x10ConfirmServerOff\x12!.argon.v1.ConfirmServerOffRequest\x1a\".argon.v1.ConfirmServerOffResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x05\x18\x01\x12\\\n" +
 	"\vDrainServer\x12\x1c.argon.v1.DrainServerRequest\x1a\x1d.argon.v1.DrainServerResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x05\x18\x01\x12e\n" +
 	"\x0eActivateServer\x12\x1f.argon.v1.ActivateServerRequest\x1a .argon.v1.ActivateServerResponse\"\x10\x8a\xb5\x18\f\n" +
@@ -2353,66 +2457,68 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_argon_v1_server_service_proto_goTypes = []any{
-	(*AddDiskRequest)(nil),          // 0: argon.v1.AddDiskRequest
-	(*AddDiskResponse)(nil),         // 1: argon.v1.AddDiskResponse
-	(*DiskLabel)(nil),               // 2: argon.v1.DiskLabel
-	(*FoundReplica)(nil),            // 3: argon.v1.FoundReplica
-	(*SetDiskRequest)(nil),          // 4: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),         // 5: argon.v1.SetDiskResponse
-	(*DiskView)(nil),                // 6: argon.v1.DiskView
-	(*FindRouteRequest)(nil),        // 7: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),       // 8: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),         // 9: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),        // 10: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),              // 11: argon.v1.ServerView
-	(*ServerEndpoint)(nil),          // 12: argon.v1.ServerEndpoint
-	(*ReadLogRequest)(nil),          // 13: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),         // 14: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),        // 15: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),   // 16: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil),  // 17: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),       // 18: argon.v1.SetServerResponse
-	(*DiscoverServersRequest)(nil),  // 19: argon.v1.DiscoverServersRequest
-	(*DiscoverServersResponse)(nil), // 20: argon.v1.DiscoverServersResponse
-	(*IntroduceRequest)(nil),        // 21: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),       // 22: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),      // 23: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),     // 24: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),        // 25: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),       // 26: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),     // 27: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),    // 28: argon.v1.RemoveServerResponse
-	(*DrainServerRequest)(nil),      // 29: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),     // 30: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),   // 31: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil),  // 32: argon.v1.ActivateServerResponse
-	nil,                             // 33: argon.v1.SetServerRequest.LabelsEntry
-	(*Hint)(nil),                    // 34: argon.v1.Hint
-	(*Disk)(nil),                    // 35: argon.v1.Disk
-	(*DiskUsage)(nil),               // 36: argon.v1.DiskUsage
-	(*Server)(nil),                  // 37: argon.v1.Server
-	(*Resources)(nil),               // 38: argon.v1.Resources
-	(*Usage)(nil),                   // 39: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),   // 40: google.protobuf.Timestamp
-	(Role)(0),                       // 41: argon.v1.Role
+	(*AddDiskRequest)(nil),           // 0: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),          // 1: argon.v1.AddDiskResponse
+	(*DiskLabel)(nil),                // 2: argon.v1.DiskLabel
+	(*FoundReplica)(nil),             // 3: argon.v1.FoundReplica
+	(*SetDiskRequest)(nil),           // 4: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),          // 5: argon.v1.SetDiskResponse
+	(*DiskView)(nil),                 // 6: argon.v1.DiskView
+	(*FindRouteRequest)(nil),         // 7: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),        // 8: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),          // 9: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),         // 10: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),               // 11: argon.v1.ServerView
+	(*ServerEndpoint)(nil),           // 12: argon.v1.ServerEndpoint
+	(*ReadLogRequest)(nil),           // 13: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),          // 14: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),         // 15: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),    // 16: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil),   // 17: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),        // 18: argon.v1.SetServerResponse
+	(*DiscoverServersRequest)(nil),   // 19: argon.v1.DiscoverServersRequest
+	(*DiscoverServersResponse)(nil),  // 20: argon.v1.DiscoverServersResponse
+	(*IntroduceRequest)(nil),         // 21: argon.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),        // 22: argon.v1.IntroduceResponse
+	(*ListServersRequest)(nil),       // 23: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),      // 24: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),         // 25: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),        // 26: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),      // 27: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),     // 28: argon.v1.RemoveServerResponse
+	(*ConfirmServerOffRequest)(nil),  // 29: argon.v1.ConfirmServerOffRequest
+	(*ConfirmServerOffResponse)(nil), // 30: argon.v1.ConfirmServerOffResponse
+	(*DrainServerRequest)(nil),       // 31: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),      // 32: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),    // 33: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil),   // 34: argon.v1.ActivateServerResponse
+	nil,                              // 35: argon.v1.SetServerRequest.LabelsEntry
+	(*Hint)(nil),                     // 36: argon.v1.Hint
+	(*Disk)(nil),                     // 37: argon.v1.Disk
+	(*DiskUsage)(nil),                // 38: argon.v1.DiskUsage
+	(*Server)(nil),                   // 39: argon.v1.Server
+	(*Resources)(nil),                // 40: argon.v1.Resources
+	(*Usage)(nil),                    // 41: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),    // 42: google.protobuf.Timestamp
+	(Role)(0),                        // 43: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
 	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
-	34, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
+	36, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
 	11, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	35, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	36, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	37, // 6: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	38, // 7: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	39, // 8: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	37, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	38, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	39, // 6: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	40, // 7: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	41, // 8: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
 	6,  // 9: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	34, // 10: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
-	40, // 11: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	33, // 12: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	41, // 13: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	36, // 10: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
+	42, // 11: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	35, // 12: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	43, // 13: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
 	11, // 14: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
 	11, // 15: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
 	12, // 16: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
@@ -2426,33 +2532,35 @@ var file_argon_v1_server_service_proto_depIdxs = []int32{
 	23, // 24: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
 	25, // 25: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
 	27, // 26: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	29, // 27: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	31, // 28: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	15, // 29: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	16, // 30: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	19, // 31: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
-	21, // 32: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	13, // 33: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	9,  // 34: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	7,  // 35: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	0,  // 36: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	4,  // 37: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	24, // 38: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	26, // 39: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	28, // 40: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	30, // 41: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	32, // 42: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	18, // 43: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	17, // 44: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	20, // 45: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
-	22, // 46: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	14, // 47: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	10, // 48: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	8,  // 49: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	1,  // 50: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	5,  // 51: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	38, // [38:52] is the sub-list for method output_type
-	24, // [24:38] is the sub-list for method input_type
+	29, // 27: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
+	31, // 28: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	33, // 29: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	15, // 30: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	16, // 31: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	19, // 32: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
+	21, // 33: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	13, // 34: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	9,  // 35: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	7,  // 36: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	0,  // 37: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	4,  // 38: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	24, // 39: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	26, // 40: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	28, // 41: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	30, // 42: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
+	32, // 43: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	34, // 44: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	18, // 45: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	17, // 46: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	20, // 47: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
+	22, // 48: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	14, // 49: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	10, // 50: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	8,  // 51: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	1,  // 52: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	5,  // 53: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	39, // [39:54] is the sub-list for method output_type
+	24, // [24:39] is the sub-list for method input_type
 	24, // [24:24] is the sub-list for extension type_name
 	24, // [24:24] is the sub-list for extension extendee
 	0,  // [0:24] is the sub-list for field type_name
@@ -2474,7 +2582,7 @@ func file_argon_v1_server_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   34,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -152,7 +152,7 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 				return reconcile.ErrStale
 			}
 			report.Ended = timestamppb.New(mg.Now())
-			now.Assignment.ServerId, now.Assignment.Epoch = mig.GetToServerId(), mig.GetEpoch()
+			now.Assignment.ServerId, now.Assignment.Epoch, now.Assignment.Unfenced = mig.GetToServerId(), mig.GetEpoch(), false
 			now.Assignment.Migration, now.Assignment.LastMigration = nil, report
 			now.Status.ServerId, now.Status.Epoch = now.GetAssignment().GetServerId(), now.GetAssignment().GetEpoch()
 			return nil

@@ -61,6 +61,7 @@ var adviceByAction = map[argonv1.RemedyAction]string{
 	argonv1.RemedyAction_REMEDY_ACTION_JOIN_NETWORK:           "connect them with `argon machine network add {name} {arg=NETWORK}`",
 	argonv1.RemedyAction_REMEDY_ACTION_PUBLISH_PORT:           "publish a port with `argon machine set {name} --publish`",
 	argonv1.RemedyAction_REMEDY_ACTION_ASK_VOTER:              "run `argon status` on {name}",
+	argonv1.RemedyAction_REMEDY_ACTION_CONFIRM_OFF:            "reconnect the server, or power it off and run `argon server confirm-off {name}`",
 	argonv1.RemedyAction_REMEDY_ACTION_CHANGE_HARDWARE:        "use `argon machine set {name} {flags}`",
 }
 
@@ -76,6 +77,7 @@ type adviceKey struct {
 var adviceExceptions = map[adviceKey]string{
 	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}:        "see `argon snapshot ls --machine {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:                  "see `argon status`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_RESUME, kind: "cluster"}:                "end the pause with `argon cluster ha resume`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "cluster"}:                "create a cluster with `argon init`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "secret"}:                 "create the secret with `argon secret set {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "token"}:                  "create a token on that server with `argon token create`",

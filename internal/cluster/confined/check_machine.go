@@ -52,6 +52,10 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if next.InstanceOf != nil && is.GetInstanceOf().GetResult() != nil {
 		next.InstanceOf.Result = is.GetInstanceOf().GetResult()
 	}
+	// Setting the flag blocks failover, so a server needs the operator's consent for that.
+	if record.Stays(was) || !is.GetAssignment().GetUnfenced() {
+		next.Assignment.Unfenced = is.GetAssignment().GetUnfenced()
+	}
 	c.run(was, is, next)
 	return errors.Join(
 		c.hardware(was, is, next),
@@ -83,7 +87,7 @@ func (c checker) migration(was, is, next *argonv1.Machine) error {
 		}
 	case c.runs(was) && order.GetPhase() == copying && !order.GetCancel():
 		next.Assignment.Migration, next.Assignment.LastMigration = nil, report
-		next.Assignment.ServerId, next.Assignment.Epoch = order.GetToServerId(), order.GetEpoch()
+		next.Assignment.ServerId, next.Assignment.Epoch, next.Assignment.Unfenced = order.GetToServerId(), order.GetEpoch(), false
 		next.Status.ServerId, next.Status.Epoch = order.GetToServerId(), order.GetEpoch()
 	}
 	return errors.Join(checkReport(report, maxPart), checkReport(requested.GetMigration(), maxPart))

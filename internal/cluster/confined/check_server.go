@@ -32,6 +32,11 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 	if mayChangeDrain(was.GetDrain(), is.GetDrain()) {
 		next.Drain = is.GetDrain()
 	}
+	// Setting the flag blocks failover, so a server needs the operator's consent for that. A confined
+	// server is never the only server.
+	if c.st.Cluster.GetHaPaused() != nil || !is.GetUnfenced() {
+		next.Unfenced = is.GetUnfenced()
+	}
 	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks, capabilities} {
 		if err := rule(was, is, next); err != nil {
 			return err

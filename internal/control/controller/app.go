@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -145,6 +146,9 @@ func (p *Planner) syncInstance(g *argonv1.App, m *argonv1.Machine) *argonv1.Mach
 	if next.Meta.Labels = g.GetMeta().GetLabels(); !maps.Equal(m.GetMeta().GetLabels(), next.GetMeta().GetLabels()) {
 		why = "has new labels"
 	}
+	if m.GetInstanceOf().GetConcurrent() && g.GetSpec().GetSingleton() { // fencing must not wait for the rolling update
+		next.InstanceOf.Concurrent, why = false, "is now a singleton"
+	}
 	if m.GetRun().GetDesired() != g.GetDesired() {
 		next.Run.Desired, next.Run.ForceStop = g.GetDesired(), false
 		why = "has new desired state " + record.FormatEnum(g.GetDesired())
@@ -204,6 +208,10 @@ func (p *Planner) disruptionBudget(g *argonv1.App, instances []*argonv1.Machine)
 
 // replaceInstance updates an instance to the app's current revision.
 func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem string) {
+	if hold := machines.HoldOf(p.st, m); hold.MayRun() && !p.onLostServer(m) { // a new spec could lift the hold
+		p.wait()
+		return fmt.Sprintf("instance %d cannot be replaced: %s", m.GetInstanceOf().GetNumber(), hold.Explain(p.st, m))
+	}
 	misplaced := p.misplaced(g, m)
 	if misplaced && record.Running(m) {
 		if why := p.unplaceableReason(m); why != "" {

@@ -25,6 +25,12 @@ func (p *Planner) machine(m *argonv1.Machine) {
 		return
 	}
 	on := m.GetAssignment().GetServerId()
+	if on != "" && p.lost(on) {
+		if hold := machines.HoldOf(p.st, m); hold != machines.NoHold {
+			p.hold(m, hold)
+			return
+		}
+	}
 	switch workload.Next(asWorkload(m), workload.Server{Lost: on != "" && p.lost(on), Drained: p.drained(on)}) {
 	case workload.Remove:
 		p.removeMachine(m)
@@ -109,6 +115,8 @@ func (p *Planner) place(m *argonv1.Machine) {
 		if !strings.HasPrefix(m.GetStatus().GetReason(), prefix) {
 			events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", prefix))
 		}
+	}
+	if p.interrupted(m) {
 		events = append(events, p.onLoss(next)...)
 	}
 	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // the instance is bound to the lost server, and runs again when that server returns
@@ -149,7 +157,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 
 // onLoss applies the failover policy of a machine whose server was lost while it was running.
 func (p *Planner) onLoss(m *argonv1.Machine) []*argonv1.Event {
-	if m.GetSpec().GetOnLoss() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil || !record.HasGuest(m) {
+	if m.GetSpec().GetOnLoss() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil {
 		return nil
 	}
 	c := machines.LastCheckpoint(p.st, m.GetMeta().GetId())

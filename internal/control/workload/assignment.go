@@ -20,7 +20,7 @@ func Assign(a *argonv1.Assignment, serverID string) {
 	if record.Restarting(a) {
 		a.Move = nil
 	}
-	a.ServerId, a.Epoch = serverID, record.NextEpoch(a)
+	a.ServerId, a.Epoch, a.Unfenced = serverID, record.NextEpoch(a), false
 }
 
 // Unassign removes a stopped workload from its server.
@@ -28,7 +28,7 @@ func Unassign(a *argonv1.Assignment) {
 	if a.GetServerId() != "" {
 		a.LastServerId = a.GetServerId()
 	}
-	a.ServerId, a.Move = "", nil
+	a.ServerId, a.Move, a.Unfenced = "", nil, false
 }
 
 // RequestMove requests that a workload stop on its server and start on another.

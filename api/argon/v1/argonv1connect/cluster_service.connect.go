@@ -70,6 +70,12 @@ const (
 	// ClusterServiceSetClusterProcedure is the fully-qualified name of the ClusterService's SetCluster
 	// RPC.
 	ClusterServiceSetClusterProcedure = "/argon.v1.ClusterService/SetCluster"
+	// ClusterServicePauseHaProcedure is the fully-qualified name of the ClusterService's PauseHa RPC.
+	ClusterServicePauseHaProcedure = "/argon.v1.ClusterService/PauseHa"
+	// ClusterServiceResumeHaProcedure is the fully-qualified name of the ClusterService's ResumeHa RPC.
+	ClusterServiceResumeHaProcedure = "/argon.v1.ClusterService/ResumeHa"
+	// ClusterServiceGetHaProcedure is the fully-qualified name of the ClusterService's GetHa RPC.
+	ClusterServiceGetHaProcedure = "/argon.v1.ClusterService/GetHa"
 	// ClusterServiceShowBalanceProcedure is the fully-qualified name of the ClusterService's
 	// ShowBalance RPC.
 	ClusterServiceShowBalanceProcedure = "/argon.v1.ClusterService/ShowBalance"
@@ -123,6 +129,13 @@ type ClusterServiceClient interface {
 	RevokeClient(context.Context, *connect.Request[v1.RevokeClientRequest]) (*connect.Response[v1.RevokeClientResponse], error)
 	// Changes cluster-wide settings. Settings that are not specified are unchanged.
 	SetCluster(context.Context, *connect.Request[v1.SetClusterRequest]) (*connect.Response[v1.SetClusterResponse], error)
+	// Suspends fencing and failover. It returns once the request is recorded. The pause is complete
+	// when GetHa lists no pending servers.
+	PauseHa(context.Context, *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error)
+	// Restores fencing and failover. It returns once the request is recorded.
+	ResumeHa(context.Context, *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error)
+	// Reports whether high availability is paused, and which servers have yet to apply that setting.
+	GetHa(context.Context, *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error)
 	// Returns the utilization of the servers and the moves that rebalancing would make.
 	ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error)
 	// Requests a one-time rebalance regardless of the settings. It returns once the request is
@@ -237,6 +250,24 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("SetCluster")),
 			connect.WithClientOptions(opts...),
 		),
+		pauseHa: connect.NewClient[v1.PauseHaRequest, v1.PauseHaResponse](
+			httpClient,
+			baseURL+ClusterServicePauseHaProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("PauseHa")),
+			connect.WithClientOptions(opts...),
+		),
+		resumeHa: connect.NewClient[v1.ResumeHaRequest, v1.ResumeHaResponse](
+			httpClient,
+			baseURL+ClusterServiceResumeHaProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("ResumeHa")),
+			connect.WithClientOptions(opts...),
+		),
+		getHa: connect.NewClient[v1.GetHaRequest, v1.GetHaResponse](
+			httpClient,
+			baseURL+ClusterServiceGetHaProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("GetHa")),
+			connect.WithClientOptions(opts...),
+		),
 		showBalance: connect.NewClient[v1.ShowBalanceRequest, v1.ShowBalanceResponse](
 			httpClient,
 			baseURL+ClusterServiceShowBalanceProcedure,
@@ -303,6 +334,9 @@ type clusterServiceClient struct {
 	listClients            *connect.Client[v1.ListClientsRequest, v1.ListClientsResponse]
 	revokeClient           *connect.Client[v1.RevokeClientRequest, v1.RevokeClientResponse]
 	setCluster             *connect.Client[v1.SetClusterRequest, v1.SetClusterResponse]
+	pauseHa                *connect.Client[v1.PauseHaRequest, v1.PauseHaResponse]
+	resumeHa               *connect.Client[v1.ResumeHaRequest, v1.ResumeHaResponse]
+	getHa                  *connect.Client[v1.GetHaRequest, v1.GetHaResponse]
 	showBalance            *connect.Client[v1.ShowBalanceRequest, v1.ShowBalanceResponse]
 	runBalance             *connect.Client[v1.RunBalanceRequest, v1.RunBalanceResponse]
 	shutDownCluster        *connect.Client[v1.ShutDownClusterRequest, v1.ShutDownClusterResponse]
@@ -378,6 +412,21 @@ func (c *clusterServiceClient) SetCluster(ctx context.Context, req *connect.Requ
 	return c.setCluster.CallUnary(ctx, req)
 }
 
+// PauseHa calls argon.v1.ClusterService.PauseHa.
+func (c *clusterServiceClient) PauseHa(ctx context.Context, req *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error) {
+	return c.pauseHa.CallUnary(ctx, req)
+}
+
+// ResumeHa calls argon.v1.ClusterService.ResumeHa.
+func (c *clusterServiceClient) ResumeHa(ctx context.Context, req *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error) {
+	return c.resumeHa.CallUnary(ctx, req)
+}
+
+// GetHa calls argon.v1.ClusterService.GetHa.
+func (c *clusterServiceClient) GetHa(ctx context.Context, req *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error) {
+	return c.getHa.CallUnary(ctx, req)
+}
+
 // ShowBalance calls argon.v1.ClusterService.ShowBalance.
 func (c *clusterServiceClient) ShowBalance(ctx context.Context, req *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error) {
 	return c.showBalance.CallUnary(ctx, req)
@@ -446,6 +495,13 @@ type ClusterServiceHandler interface {
 	RevokeClient(context.Context, *connect.Request[v1.RevokeClientRequest]) (*connect.Response[v1.RevokeClientResponse], error)
 	// Changes cluster-wide settings. Settings that are not specified are unchanged.
 	SetCluster(context.Context, *connect.Request[v1.SetClusterRequest]) (*connect.Response[v1.SetClusterResponse], error)
+	// Suspends fencing and failover. It returns once the request is recorded. The pause is complete
+	// when GetHa lists no pending servers.
+	PauseHa(context.Context, *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error)
+	// Restores fencing and failover. It returns once the request is recorded.
+	ResumeHa(context.Context, *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error)
+	// Reports whether high availability is paused, and which servers have yet to apply that setting.
+	GetHa(context.Context, *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error)
 	// Returns the utilization of the servers and the moves that rebalancing would make.
 	ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error)
 	// Requests a one-time rebalance regardless of the settings. It returns once the request is
@@ -556,6 +612,24 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("SetCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
+	clusterServicePauseHaHandler := connect.NewUnaryHandler(
+		ClusterServicePauseHaProcedure,
+		svc.PauseHa,
+		connect.WithSchema(clusterServiceMethods.ByName("PauseHa")),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceResumeHaHandler := connect.NewUnaryHandler(
+		ClusterServiceResumeHaProcedure,
+		svc.ResumeHa,
+		connect.WithSchema(clusterServiceMethods.ByName("ResumeHa")),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceGetHaHandler := connect.NewUnaryHandler(
+		ClusterServiceGetHaProcedure,
+		svc.GetHa,
+		connect.WithSchema(clusterServiceMethods.ByName("GetHa")),
+		connect.WithHandlerOptions(opts...),
+	)
 	clusterServiceShowBalanceHandler := connect.NewUnaryHandler(
 		ClusterServiceShowBalanceProcedure,
 		svc.ShowBalance,
@@ -632,6 +706,12 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceRevokeClientHandler.ServeHTTP(w, r)
 		case ClusterServiceSetClusterProcedure:
 			clusterServiceSetClusterHandler.ServeHTTP(w, r)
+		case ClusterServicePauseHaProcedure:
+			clusterServicePauseHaHandler.ServeHTTP(w, r)
+		case ClusterServiceResumeHaProcedure:
+			clusterServiceResumeHaHandler.ServeHTTP(w, r)
+		case ClusterServiceGetHaProcedure:
+			clusterServiceGetHaHandler.ServeHTTP(w, r)
 		case ClusterServiceShowBalanceProcedure:
 			clusterServiceShowBalanceHandler.ServeHTTP(w, r)
 		case ClusterServiceRunBalanceProcedure:
@@ -707,6 +787,18 @@ func (UnimplementedClusterServiceHandler) RevokeClient(context.Context, *connect
 
 func (UnimplementedClusterServiceHandler) SetCluster(context.Context, *connect.Request[v1.SetClusterRequest]) (*connect.Response[v1.SetClusterResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.SetCluster is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) PauseHa(context.Context, *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.PauseHa is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) ResumeHa(context.Context, *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.ResumeHa is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) GetHa(context.Context, *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.GetHa is not implemented"))
 }
 
 func (UnimplementedClusterServiceHandler) ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error) {

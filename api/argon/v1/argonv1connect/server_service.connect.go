@@ -43,6 +43,9 @@ const (
 	// ServerServiceRemoveServerProcedure is the fully-qualified name of the ServerService's
 	// RemoveServer RPC.
 	ServerServiceRemoveServerProcedure = "/argon.v1.ServerService/RemoveServer"
+	// ServerServiceConfirmServerOffProcedure is the fully-qualified name of the ServerService's
+	// ConfirmServerOff RPC.
+	ServerServiceConfirmServerOffProcedure = "/argon.v1.ServerService/ConfirmServerOff"
 	// ServerServiceDrainServerProcedure is the fully-qualified name of the ServerService's DrainServer
 	// RPC.
 	ServerServiceDrainServerProcedure = "/argon.v1.ServerService/DrainServer"
@@ -78,6 +81,9 @@ type ServerServiceClient interface {
 	// Removes a server. It fails while the server runs machines or holds the only in-sync replica of a
 	// volume, unless force is set and the server's lease has expired.
 	RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error)
+	// Records the caller's assurance that a server without a lease is powered off, which releases its
+	// workloads for failover. If the server is still running, they may then run twice.
+	ConfirmServerOff(context.Context, *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error)
 	// Requests a drain of a server. ServerView shows the progress.
 	DrainServer(context.Context, *connect.Request[v1.DrainServerRequest]) (*connect.Response[v1.DrainServerResponse], error)
 	// Lets a drained server accept machines and replicas again.
@@ -137,6 +143,12 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			httpClient,
 			baseURL+ServerServiceRemoveServerProcedure,
 			connect.WithSchema(serverServiceMethods.ByName("RemoveServer")),
+			connect.WithClientOptions(opts...),
+		),
+		confirmServerOff: connect.NewClient[v1.ConfirmServerOffRequest, v1.ConfirmServerOffResponse](
+			httpClient,
+			baseURL+ServerServiceConfirmServerOffProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("ConfirmServerOff")),
 			connect.WithClientOptions(opts...),
 		),
 		drainServer: connect.NewClient[v1.DrainServerRequest, v1.DrainServerResponse](
@@ -210,20 +222,21 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // serverServiceClient implements ServerServiceClient.
 type serverServiceClient struct {
-	listServers     *connect.Client[v1.ListServersRequest, v1.ListServersResponse]
-	getServer       *connect.Client[v1.GetServerRequest, v1.GetServerResponse]
-	removeServer    *connect.Client[v1.RemoveServerRequest, v1.RemoveServerResponse]
-	drainServer     *connect.Client[v1.DrainServerRequest, v1.DrainServerResponse]
-	activateServer  *connect.Client[v1.ActivateServerRequest, v1.ActivateServerResponse]
-	setServer       *connect.Client[v1.SetServerRequest, v1.SetServerResponse]
-	setServerRoles  *connect.Client[v1.SetServerRolesRequest, v1.SetServerRolesResponse]
-	discoverServers *connect.Client[v1.DiscoverServersRequest, v1.DiscoverServersResponse]
-	introduce       *connect.Client[v1.IntroduceRequest, v1.IntroduceResponse]
-	readLog         *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
-	diagnose        *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
-	findRoute       *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
-	addDisk         *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
-	setDisk         *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
+	listServers      *connect.Client[v1.ListServersRequest, v1.ListServersResponse]
+	getServer        *connect.Client[v1.GetServerRequest, v1.GetServerResponse]
+	removeServer     *connect.Client[v1.RemoveServerRequest, v1.RemoveServerResponse]
+	confirmServerOff *connect.Client[v1.ConfirmServerOffRequest, v1.ConfirmServerOffResponse]
+	drainServer      *connect.Client[v1.DrainServerRequest, v1.DrainServerResponse]
+	activateServer   *connect.Client[v1.ActivateServerRequest, v1.ActivateServerResponse]
+	setServer        *connect.Client[v1.SetServerRequest, v1.SetServerResponse]
+	setServerRoles   *connect.Client[v1.SetServerRolesRequest, v1.SetServerRolesResponse]
+	discoverServers  *connect.Client[v1.DiscoverServersRequest, v1.DiscoverServersResponse]
+	introduce        *connect.Client[v1.IntroduceRequest, v1.IntroduceResponse]
+	readLog          *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
+	diagnose         *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
+	findRoute        *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
+	addDisk          *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
+	setDisk          *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
 }
 
 // ListServers calls argon.v1.ServerService.ListServers.
@@ -239,6 +252,11 @@ func (c *serverServiceClient) GetServer(ctx context.Context, req *connect.Reques
 // RemoveServer calls argon.v1.ServerService.RemoveServer.
 func (c *serverServiceClient) RemoveServer(ctx context.Context, req *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error) {
 	return c.removeServer.CallUnary(ctx, req)
+}
+
+// ConfirmServerOff calls argon.v1.ServerService.ConfirmServerOff.
+func (c *serverServiceClient) ConfirmServerOff(ctx context.Context, req *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error) {
+	return c.confirmServerOff.CallUnary(ctx, req)
 }
 
 // DrainServer calls argon.v1.ServerService.DrainServer.
@@ -303,6 +321,9 @@ type ServerServiceHandler interface {
 	// Removes a server. It fails while the server runs machines or holds the only in-sync replica of a
 	// volume, unless force is set and the server's lease has expired.
 	RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error)
+	// Records the caller's assurance that a server without a lease is powered off, which releases its
+	// workloads for failover. If the server is still running, they may then run twice.
+	ConfirmServerOff(context.Context, *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error)
 	// Requests a drain of a server. ServerView shows the progress.
 	DrainServer(context.Context, *connect.Request[v1.DrainServerRequest]) (*connect.Response[v1.DrainServerResponse], error)
 	// Lets a drained server accept machines and replicas again.
@@ -358,6 +379,12 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		ServerServiceRemoveServerProcedure,
 		svc.RemoveServer,
 		connect.WithSchema(serverServiceMethods.ByName("RemoveServer")),
+		connect.WithHandlerOptions(opts...),
+	)
+	serverServiceConfirmServerOffHandler := connect.NewUnaryHandler(
+		ServerServiceConfirmServerOffProcedure,
+		svc.ConfirmServerOff,
+		connect.WithSchema(serverServiceMethods.ByName("ConfirmServerOff")),
 		connect.WithHandlerOptions(opts...),
 	)
 	serverServiceDrainServerHandler := connect.NewUnaryHandler(
@@ -434,6 +461,8 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 			serverServiceGetServerHandler.ServeHTTP(w, r)
 		case ServerServiceRemoveServerProcedure:
 			serverServiceRemoveServerHandler.ServeHTTP(w, r)
+		case ServerServiceConfirmServerOffProcedure:
+			serverServiceConfirmServerOffHandler.ServeHTTP(w, r)
 		case ServerServiceDrainServerProcedure:
 			serverServiceDrainServerHandler.ServeHTTP(w, r)
 		case ServerServiceActivateServerProcedure:
@@ -475,6 +504,10 @@ func (UnimplementedServerServiceHandler) GetServer(context.Context, *connect.Req
 
 func (UnimplementedServerServiceHandler) RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.RemoveServer is not implemented"))
+}
+
+func (UnimplementedServerServiceHandler) ConfirmServerOff(context.Context, *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.ConfirmServerOff is not implemented"))
 }
 
 func (UnimplementedServerServiceHandler) DrainServer(context.Context, *connect.Request[v1.DrainServerRequest]) (*connect.Response[v1.DrainServerResponse], error) {

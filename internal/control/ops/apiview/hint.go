@@ -7,6 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
 // Records store a problem as text only. The functions in this file add its remedies.
@@ -28,6 +29,12 @@ func statusReason(st *catalog.State, m *argonv1.Machine) *argonv1.Hint {
 	reason := m.GetStatus().GetReason()
 	if reason == "" {
 		return nil
+	}
+	switch hold := machines.HoldOf(st, m); {
+	case hold == machines.HoldPaused:
+		return record.Hint(reason, ops.Remedy(ops.ActionResume, "cluster", ""))
+	case hold.MayRun():
+		return record.Hint(reason, ops.Remedy(ops.ActionConfirmOff, "server", ops.ServerName(st, m.GetAssignment().GetServerId())))
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		switch v := st.Volumes.Get(id); {

@@ -181,7 +181,7 @@ func processorWarnings(st *catalog.State) []*argonv1.Hint {
 // Warnings lists the conditions that would keep the cluster from surviving the loss of any one
 // server.
 func Warnings(st *catalog.State) []*argonv1.Hint {
-	w := damagedWarnings(st)
+	w := append(damagedWarnings(st), haWarnings(st)...)
 	var voters, down, lacks []string
 	hosts := 0
 	for _, s := range ops.SortedRecords(&st.Servers) {

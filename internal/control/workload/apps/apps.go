@@ -142,7 +142,7 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 		}
 	}
 	m.Meta.Labels = g.GetMeta().GetLabels()
-	m.InstanceOf.Revision = g.GetRevision()
+	m.InstanceOf.Revision, m.InstanceOf.Concurrent = g.GetRevision(), !g.GetSpec().GetSingleton()
 	for _, n := range m.GetSpec().GetNetworks() {
 		i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() })
 		if i >= 0 && len(n.GetAddresses()) == 0 {
@@ -255,7 +255,7 @@ func CanReload(is, next *argonv1.MachineSpec) bool {
 // controller. Changing such fields does not affect a running instance.
 func SameRuntime(is, next *argonv1.MachineSpec) bool {
 	is = proto.CloneOf(is)
-	is.Rebalance, is.Priority = next.GetRebalance(), next.GetPriority()
+	is.Rebalance, is.Priority, is.OnLoss = next.GetRebalance(), next.GetPriority(), next.GetOnLoss()
 	return proto.Equal(is, next)
 }
 

@@ -1,0 +1,43 @@
+package controller
+
+import (
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+)
+
+// This file keeps machines on a lost server for as long as they must not fail over.
+
+// hold leaves a machine assigned to its lost server, and reports what the machine is waiting for.
+// The guest may still be running, so the failover policy is not applied yet.
+func (p *Planner) hold(m *argonv1.Machine, hold machines.Hold) {
+	p.wait() // the hold also depends on the leases of the servers that have replicas
+	server := p.name(m.GetAssignment().GetServerId())
+	reason := hold.Explain(p.st, m)
+	if hold == machines.HoldPromised {
+		reason = join(reason, p.waitsForDisk(m))
+	}
+	if s := m.GetStatus(); s.GetReason() == reason && s.GetState() == argonv1.MachineState_MACHINE_STATE_PENDING && m.GetAssignment().GetMigration() == nil {
+		return
+	}
+	next := proto.CloneOf(m)
+	p.endMigration(next, "server "+server+" was lost")
+	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, reason)
+	next.Status.BeforeLoss = record.LastReport(m)
+	var events []*argonv1.Event
+	if !strings.HasPrefix(m.GetStatus().GetReason(), "server "+server+" is lost") {
+		events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", reason))
+	}
+	p.putMachine(m, next, "is waiting: "+reason, events...)
+}
+
+// interrupted reports whether a machine had a guest on a server that is lost, or from which an
+// operator has released it.
+func (p *Planner) interrupted(m *argonv1.Machine) bool {
+	on := m.GetAssignment().GetServerId()
+	return (on == "" || p.lost(on)) && record.Interrupted(m)
+}
