@@ -133,7 +133,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.replicas = m.disks.Replicas()
 	guestPorts := publish.NewGuests(id)
 	m.ports = s.newPorts(m, guestPorts)
-	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, s.nics, s.Log)
+	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{

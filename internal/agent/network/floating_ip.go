@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -46,19 +47,7 @@ func withoutReleased(list []layout.Network, released map[string]string) []layout
 	return list
 }
 
-// LeaseRenewed records the new expiry of this server's lease. It does not wait for the kernel,
-// because that could delay the next renewal.
-func (n *Reconciler) LeaseRenewed(until time.Duration) {
-	for old := n.lease.Load(); int64(until) > old && !n.lease.CompareAndSwap(old, int64(until)); old = n.lease.Load() {
-	}
-	n.wake()
-}
-
-// LimitLease sets the latest time, on CLOCK_BOOTTIME, at which the kernel stops answering for this
-// server's floating IPs.
-func (n *Reconciler) LimitLease(until time.Duration) error { return n.addresses.Limit(until) }
-
-// wake triggers another iteration of RunFloatingIPs.
+// wake triggers another iteration of runAnnouncements.
 func (n *Reconciler) wake() {
 	select {
 	case n.wakeCh <- struct{}{}:
@@ -66,27 +55,39 @@ func (n *Reconciler) wake() {
 	}
 }
 
-// RunFloatingIPs passes the lease expiry to the kernel and announces this server's floating IPs to
-// routers until ctx is done. The last expiry set in the kernel survives a daemon restart.
+// RunFloatingIPs passes the lease expiry to the kernel and announces this server's floating IPs
+// until ctx is done. The last expiry set in the kernel survives a daemon restart.
 func (n *Reconciler) RunFloatingIPs(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { n.runLease(ctx) }) // separately, so that a slow router cannot delay a renewal
+	return n.runAnnouncements(ctx)
+}
+
+// routeCheckInterval is the longest time between updates of the BGP routes. It bounds the delay
+// before a failed update is retried.
+const routeCheckInterval = time.Second
+
+// runAnnouncements keeps the BGP routes up to date, and announces floating IPs on the LAN when they
+// are no longer fenced.
+func (n *Reconciler) runAnnouncements(ctx context.Context) error {
+	var check <-chan time.Time
 	for {
-		var ended <-chan time.Time
-		if left := time.Duration(n.lease.Load()) - boottime.Now(); left > 0 {
-			ended = time.After(left)
-		}
 		select {
 		case <-n.wakeCh:
-		case <-ended:
+		case <-check:
 		case <-ctx.Done():
-		}
-		if err := n.addresses.Extend(time.Duration(n.lease.Load())); err != nil {
-			n.log.Warn("failed to extend floating IP expiry; this server may stop answering for its floating IPs", "err", err)
-		}
-		if ctx.Err() != nil {
 			return errors.Join(ctx.Err(), n.speaker.Update(nil))
 		}
-		if err := n.speaker.Update(n.routes()); err != nil {
+		routes, until := n.routes()
+		if check = nil; len(routes) > 0 {
+			check = time.After(min(until-boottime.Now(), routeCheckInterval))
+		}
+		if err := n.speaker.Update(routes); err != nil {
 			n.log.Warn("failed to update BGP routes for floating IPs", "err", err)
+		}
+		if n.revived.Swap(false) {
+			n.fabric.AnnounceAll()
 		}
 	}
 }
@@ -100,17 +101,14 @@ func (n *Reconciler) serve(list []layout.Network) error {
 	return n.updateServices(list)
 }
 
-// routes returns the floating IPs to announce to each router. Nothing is announced while this
-// server does not hold its lease.
-func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
+// routes returns the floating IPs to announce to each router, and the time at which the first of
+// them is fenced. An address is announced only while the lease or a permit covers it.
+func (n *Reconciler) routes() (all map[layout.Router]bgp.Routes, until time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	all := map[layout.Router]bgp.Routes{}
+	all, until = map[layout.Router]bgp.Routes{}, boottime.Forever
 	for _, r := range n.routers {
 		all[r] = bgp.Routes{}
-	}
-	if time.Duration(n.lease.Load()) <= boottime.Now() {
-		return all
 	}
 	type way struct {
 		bridge string
@@ -119,9 +117,11 @@ func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
 	hops := map[way]netip.Addr{} // many addresses share a next hop
 	for _, a := range layout.ActiveFloatingIPs(withoutReleased(n.served, n.released)) {
 		routes, known := all[a.Router]
-		if !known {
+		deadline := n.fence.Deadline(a.IP)
+		if !known || deadline <= boottime.Now() {
 			continue
 		}
+		until = min(until, deadline)
 		by := way{a.Bridge, a.IP.Is4()}
 		if _, asked := hops[by]; !asked {
 			hops[by] = n.hop(a)
@@ -130,5 +130,5 @@ func (n *Reconciler) routes() map[layout.Router]bgp.Routes {
 			routes[a.IP] = hops[by]
 		}
 	}
-	return all
+	return all, until
 }

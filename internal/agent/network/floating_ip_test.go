@@ -1,11 +1,13 @@
 package network
 
 import (
+	"errors"
 	"net/netip"
 	"testing"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/network/filter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -38,7 +40,7 @@ func TestWithoutReleased(t *testing.T) {
 }
 
 // This server announces only the floating IPs that it currently serves. It announces none while it
-// has no lease, and none that it has given up for a migration.
+// has neither a lease nor a permit, and none that it has given up for a migration.
 func TestRoutes(t *testing.T) {
 	r := layout.Router{IP: netip.MustParseAddr("192.0.2.1"), AS: 64513, LocalAS: 64512}
 	site, mail := netip.MustParseAddr("192.0.2.50"), netip.MustParseAddr("192.0.2.51")
@@ -48,17 +50,25 @@ func TestRoutes(t *testing.T) {
 		lease    time.Duration
 		released map[string]string
 		want     int
+		permits  map[string]Permit
 	}{
-		{"all", []layout.Router{r}, time.Hour, nil, 2},
-		{"one released", []layout.Router{r}, time.Hour, map[string]string{"web": "m1"}, 1},
-		{"no lease", []layout.Router{r}, 0, nil, 0},
-		{"no router", nil, time.Hour, nil, 0},
+		{"all", []layout.Router{r}, time.Hour, nil, 2, nil},
+		{"one released", []layout.Router{r}, time.Hour, map[string]string{"web": "m1"}, 1, nil},
+		{"no lease", []layout.Router{r}, 0, nil, 0, nil},
+		{"permit", []layout.Router{r}, 0, nil, 1, map[string]Permit{"web": {FloatingIPs: boottime.Forever}}},
+		{"link permit", []layout.Router{r}, 0, nil, 0, map[string]Permit{"web": {Link: boottime.Forever}}},
+		{"expired permit", []layout.Router{r}, 0, nil, 0, map[string]Permit{"web": {FloatingIPs: 1}}},
+		{"no router", nil, time.Hour, nil, 0, nil},
 	} {
 		n := &Reconciler{hop: func(layout.FloatingIP) netip.Addr { return r.IP }, routers: tt.routers, released: tt.released, served: []layout.Network{{FloatingIPs: []layout.FloatingIP{
 			{IP: site, Machine: "web", OutgoingMigration: "m1", Router: r}, {IP: mail, Machine: "mail", Router: r}, {IP: mail, Machine: "asked for"},
 		}}}}
-		n.lease.Store(int64(boottime.Now() + tt.lease))
-		got := n.routes()
+		n.fence = filter.NewFence("a", boottime.Now)
+		_, err := n.fence.Permit(n.served, tt.permits)
+		if err = errors.Join(err, n.fence.Resume(boottime.Now()+tt.lease)); err != nil {
+			t.Fatal(err)
+		}
+		got, _ := n.routes()
 		if len(got) != len(tt.routers) || len(got[r]) != tt.want {
 			t.Errorf("%s: %v", tt.name, got)
 		}

@@ -36,10 +36,18 @@ type Reconciler struct {
 	log       *slog.Logger
 	fabric    *fabric.Fabric
 	services  []*gateway.Set
-	addresses *filter.FloatingIPs
-	// lease is the expiry of this server's lease. wakeCh signals that the kernel needs an update.
-	lease  atomic.Int64
-	wakeCh chan struct{}
+	addresses filter.FloatingIPs
+	fence     *filter.Fence
+	gate      Gate
+	// lease is the expiry of this server's lease, and renewed signals that the kernel needs it.
+	// leaseMu keeps an extension in the kernel from undoing a concurrent LimitLease.
+	lease   atomic.Int64
+	renewed chan struct{}
+	leaseMu sync.Mutex
+	// wakeCh signals that the announcements may need an update. revived is true if floating IPs
+	// were fenced and have not been announced on the LAN since.
+	wakeCh  chan struct{}
+	revived atomic.Bool
 	// speaker announces this server's active floating IPs to routers over BGP.
 	speaker *bgp.Speaker
 	// hop returns the host address that routers use as the next hop for a floating IP.
@@ -68,14 +76,15 @@ type Reconciler struct {
 }
 
 // New returns the Reconciler of the server at address. key is the path of its WireGuard private key.
-func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, log *slog.Logger) *Reconciler {
+func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hostnic.NICs, log *slog.Logger) *Reconciler {
 	n := &Reconciler{
 		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics, vlans: sync.OnceValue(fabric.CheckVLANSupport),
 		services: []*gateway.Set{
 			gateway.New(dhcp.Start), gateway.New(dhcp.Start6), gateway.New(advertise.Start), gateway.New(dns.Start),
 			gateway.NewPerDevice(layout.Network.DHCPTaps, dhcp.StartOnDevice),
 		},
-		addresses: filter.NewFloatingIPs(boottime.Now), wakeCh: make(chan struct{}, 1), speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{},
+		fence: filter.NewFence(serverID, boottime.Now), gate: gate, renewed: make(chan struct{}, 1), wakeCh: make(chan struct{}, 1),
+		speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{},
 		possible: sync.OnceValue(func() error {
 			err := Possible(address)
 			if err != nil {
@@ -95,10 +104,25 @@ func New(serverID, address, key string, view *catalog.View, nics *hostnic.NICs, 
 	encrypts := wireguard.New(wireguard.Options{ServerID: serverID, Key: key, Process: []string{"/proc/self/exe", "tunnel"}})
 	n.fabric = fabric.New(fabric.Options{
 		ServerID: serverID, Address: address, Networks: n.current,
-		Protect: filter.Apply, Encrypt: encrypts.Reconcile, ForwardFloatingIPs: n.addresses.Apply, Serve: n.serve, Log: log,
-		Protected: func() bool { return filter.Installed() && n.addresses.Installed() && encrypts.Installed() },
+		Protect: n.protect, Encrypt: encrypts.Reconcile, ForwardFloatingIPs: n.forward, Serve: n.serve, Log: log,
+		Protected: func() bool {
+			return filter.Installed() && n.addresses.Installed() && n.fence.Installed() && encrypts.Installed()
+		},
 	})
 	return n
+}
+
+// protect implements fabric.Options.Protect.
+func (n *Reconciler) protect(list []layout.Network) error {
+	return errors.Join(n.fence.Install(list), filter.Apply(list))
+}
+
+// forward implements fabric.Options.ForwardFloatingIPs.
+func (n *Reconciler) forward(list []layout.Network) error {
+	if err := n.addresses.Apply(list); err != nil {
+		return err // The old NAT rules remain, so the old fence rules must remain too.
+	}
+	return n.fence.Apply(list)
 }
 
 // Possible returns an error if a server with this address cannot connect machines to networks.
@@ -116,9 +140,10 @@ func Possible(address string) error {
 // Clear removes the network configuration of a server that has left its cluster.
 func Clear(serverID string, log *slog.Logger) error {
 	nothing := func([]layout.Network) error { return nil }
+	n := &Reconciler{fence: filter.NewFence(serverID, boottime.Now)}
 	return fabric.New(fabric.Options{
 		ServerID: serverID, Networks: func() ([]layout.Network, <-chan struct{}) { return nil, nil },
-		Protect: filter.Apply, Protected: filter.Installed, ForwardFloatingIPs: filter.NewFloatingIPs(boottime.Now).Apply,
+		Protect: filter.Apply, Protected: filter.Installed, ForwardFloatingIPs: n.forward,
 		Encrypt: nothing, Serve: nothing, Log: log,
 	}).Clear()
 }

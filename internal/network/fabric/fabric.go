@@ -62,7 +62,7 @@ type Options struct {
 	// nil, this host does not answer ARP or NDP requests for any floating IP.
 	ForwardFloatingIPs func([]layout.Network) error
 	// Serve starts the gateway services of the networks that were set up. It is retried until it
-	// succeeds.
+	// succeeds. The networks list only those floating IPs whose guests exist on this host.
 	Serve func([]layout.Network) error
 	Log   *slog.Logger
 }
@@ -80,14 +80,16 @@ type Fabric struct {
 	applied []layout.Network
 	errs    networkErrors
 	served  bool
-	// ipsReleased is signalled when ReleaseStaleIPs has run.
-	ipsReleased chan struct{}
+	// wake makes Run apply the networks, after another method has changed the kernel's state.
+	wake chan struct{}
 	// noLeftovers is true once the host is known to have no state from an earlier daemon.
 	noLeftovers bool
+	// stopped is true once Run has returned.
+	stopped bool
 }
 
 // New returns a Fabric, which does nothing until Run or Tap is called.
-func New(o Options) *Fabric { return &Fabric{opts: o, ipsReleased: make(chan struct{}, 1)} }
+func New(o Options) *Fabric { return &Fabric{opts: o, wake: make(chan struct{}, 1)} }
 
 // Run reconciles the kernel's state with the networks until ctx is done. It is idle while there are
 // no networks.
@@ -121,7 +123,7 @@ func (f *Fabric) Run(ctx context.Context) error {
 				waits = reflect.DeepEqual(now, networks) // most changes do not affect the networks
 			case <-again:
 				waits = false
-			case <-f.ipsReleased:
+			case <-f.wake:
 				waits = false
 			case <-checks:
 				resync, waits = true, false
@@ -146,6 +148,35 @@ func (f *Fabric) protectionLost() bool {
 	return f.hostLock != nil && f.errs[allNetworksKey] == nil && !f.opts.Protected()
 }
 
+// Refresh applies the current networks immediately. It succeeds once the host has no address and no
+// NAT rule for a floating IP that has left this server. Run retries and logs other failures.
+func (f *Fabric) Refresh() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.stopped {
+		return errors.New("refresh networks: the daemon is stopping")
+	}
+	networks, _ := f.opts.Networks()
+	f.configure(networks, false)
+	if f.hostLock == nil {
+		return nil // this server has no networks on this host
+	}
+	defer f.wakeRun()
+	if _, _, err := f.forwardFloatingIPs(networks); err != nil {
+		return err
+	}
+	f.served = false
+	_ = f.serve()
+	return nil
+}
+
+func (f *Fabric) wakeRun() {
+	select {
+	case f.wake <- struct{}{}:
+	default:
+	}
+}
+
 // Clear removes everything that this server has created on the host, after the server has left its
 // cluster.
 func (f *Fabric) Clear() error {
@@ -157,6 +188,7 @@ func (f *Fabric) Clear() error {
 func (f *Fabric) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.stopped = true
 	f.release()
 }
 
@@ -194,9 +226,13 @@ func (f *Fabric) serve() error {
 	if f.served {
 		return nil
 	}
-	err := f.opts.Serve(slices.DeleteFunc(slices.Clone(f.applied), func(n layout.Network) bool {
-		return f.errs[n.ID] != nil
-	}))
+	list := slices.DeleteFunc(slices.Clone(f.applied), func(n layout.Network) bool { return f.errs[n.ID] != nil })
+	for i, n := range list {
+		list[i].FloatingIPs = slices.DeleteFunc(slices.Clone(n.FloatingIPs), func(a layout.FloatingIP) bool {
+			return f.kernel == nil || f.kernel.claimed[a.IP] == ""
+		})
+	}
+	err := f.opts.Serve(list)
 	f.served = err == nil
 	return err
 }
@@ -338,11 +374,11 @@ func (f *Fabric) attach(networkID string, open func() error) error {
 	if err := f.kernel.reconcile(networks).forNetwork(networkID); err != nil {
 		return err
 	}
-	f.served = false // the device may need its own DHCP server
-	_ = f.serve()    // Run retries and logs any failure
 	if len(networks[i].FloatingIPs) > 0 {
 		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks)) // The machine can run without its floating IPs, and Run retries a failure.
 	}
+	f.served = false // the device may need its own DHCP server
+	_ = f.serve()    // Run retries and logs any failure
 	return nil
 }
 

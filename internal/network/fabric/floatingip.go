@@ -42,13 +42,23 @@ func (f *Fabric) ReleaseStaleIPs() error {
 		return err
 	}
 	f.applied = nil // forces a full reapply, in case the machine stays after all
-	select {
-	case f.ipsReleased <- struct{}{}:
-	default:
-	}
+	f.wakeRun()
 	networks, _ := f.opts.Networks()
 	_, _, err := f.kernel.removeStaleIPs(networks)
 	return err
+}
+
+// AnnounceAll announces all of this host's floating IPs to the LAN again, after a period in which
+// the host did not answer for them.
+func (f *Fabric) AnnounceAll() {
+	f.mu.Lock()
+	if f.kernel != nil {
+		for ip, bridge := range f.kernel.claimed {
+			f.kernel.announced[ip] = announcement{bridge, announcements}
+		}
+	}
+	f.mu.Unlock()
+	f.announce()
 }
 
 // announce repeats the announcements of recently acquired addresses.
@@ -66,14 +76,20 @@ func (f *Fabric) syncFloatingIPs(networks []layout.Network) error {
 	if f.opts.ForwardFloatingIPs == nil {
 		return nil
 	}
-	taps, has, err := f.kernel.removeStaleIPs(networks)
-	if err == nil {
-		err = f.opts.ForwardFloatingIPs(networks) // Set up forwarding before adding the addresses, or the host would reject their traffic.
+	taps, has, err := f.forwardFloatingIPs(networks) // Set up forwarding before adding the addresses, or the host would reject their traffic.
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = f.kernel.addFloatingIPs(taps, has, networks)
+	return f.kernel.addFloatingIPs(taps, has, networks)
+}
+
+// forwardFloatingIPs removes the stale floating IPs and then replaces the forwarding rules. It
+// returns the results of removeStaleIPs. The caller holds mu.
+func (f *Fabric) forwardFloatingIPs(networks []layout.Network) (taps map[string]netlink.Link, has map[tapAddress]bool, err error) {
+	if taps, has, err = f.kernel.removeStaleIPs(networks); err == nil && f.opts.ForwardFloatingIPs != nil {
+		err = f.opts.ForwardFloatingIPs(networks)
 	}
-	return err
+	return taps, has, err
 }
 
 // removeStaleIPs removes the floating IPs that belong to no local machine. It returns the host's
@@ -82,7 +98,7 @@ func (k *kernel) removeStaleIPs(networks []layout.Network) (taps map[string]netl
 	if taps, err = k.links(); err != nil {
 		return nil, nil, err
 	}
-	guests, wanted, here := map[int]netlink.Link{}, map[tapAddress]bool{}, map[netip.Addr]bool{}
+	guests, wanted, here := map[int]netlink.Link{}, map[tapAddress]bool{}, map[netip.Addr]string{}
 	for name, l := range taps {
 		if layout.IsTap(name) {
 			guests[l.Attrs().Index] = l
@@ -90,10 +106,11 @@ func (k *kernel) removeStaleIPs(networks []layout.Network) (taps map[string]netl
 	}
 	for _, a := range layout.ActiveFloatingIPs(networks) {
 		if tap := taps[a.Tap]; tap != nil {
-			wanted[tapAddress{tap.Attrs().Index, a.IP}], here[a.IP] = true, true
+			wanted[tapAddress{tap.Attrs().Index, a.IP}], here[a.IP] = true, a.Bridge
 		}
 	}
-	maps.DeleteFunc(k.announced, func(ip netip.Addr, _ announcement) bool { return !here[ip] })
+	k.claimed = here
+	maps.DeleteFunc(k.announced, func(ip netip.Addr, _ announcement) bool { return here[ip] == "" })
 	list, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, nil, fmt.Errorf("list host addresses: %w", err)

@@ -27,8 +27,8 @@ import (
 const proxied = netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED
 
 // removeStaleProxies deletes Argon's proxy NDP entries, except those for the addresses in the given
-// set. It returns the addresses whose entries remain.
-func (k *kernel) removeStaleProxies(here map[netip.Addr]bool) (remaining map[netip.Addr]bool, err error) {
+// map. It returns the addresses whose entries remain.
+func (k *kernel) removeStaleProxies(here map[netip.Addr]string) (remaining map[netip.Addr]bool, err error) {
 	list, err := retryDump(func() ([][]byte, error) {
 		ask := nl.NewNetlinkRequest(unix.RTM_GETNEIGH, unix.NLM_F_DUMP)
 		ask.AddData(&netlink.Ndmsg{Family: unix.AF_INET6, Flags: netlink.NTF_PROXY})
@@ -44,7 +44,7 @@ func (k *kernel) removeStaleProxies(here map[netip.Addr]bool) (remaining map[net
 			continue
 		}
 		ip, _ := netip.AddrFromSlice(entry.IP)
-		if here[ip] {
+		if here[ip] != "" {
 			remaining[ip] = true
 		} else if failed := k.handle.NeighDel(entry); failed != nil && !errors.Is(failed, unix.ENOENT) {
 			err = errors.Join(err, fmt.Errorf("delete proxy NDP entry for %s: %w", ip, failed))

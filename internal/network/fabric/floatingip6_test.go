@@ -109,7 +109,7 @@ func TestStaleProxyEntries(t *testing.T) {
 	s.fabric.kernel = newKernel(s.fabric.kernel.handle, "192.0.2.1", "192.0.2.1")
 	o.applyOn(0, false)
 	s.Do(func() error {
-		told, err := s.fabric.kernel.removeStaleProxies(map[netip.Addr]bool{o.floatingIP: true})
+		told, err := s.fabric.kernel.removeStaleProxies(map[netip.Addr]string{o.floatingIP: "br0"})
 		if len(told) > 0 {
 			t.Errorf("stale proxy NDP entries remain: %v", told)
 		}

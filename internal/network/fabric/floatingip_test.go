@@ -23,12 +23,12 @@ import (
 // floatingIPEnv is a test topology for floating IPs: an external LAN with one client, and two
 // servers that host machines in an Argon network.
 type floatingIPEnv struct {
-	t          *testing.T
-	client     *networktest.Host
-	servers    []*server
-	forwarders []*filter.FloatingIPs
-	machine    *guest
-	subnet     netip.Prefix
+	t       *testing.T
+	client  *networktest.Host
+	servers []*server
+	fences  []*filter.Fence
+	machine *guest
+	subnet  netip.Prefix
 	// floatingIP is the machine's floating IP, and clientIP is the client's address.
 	floatingIP, clientIP netip.Addr
 	ports                []layout.FloatingIPPort
@@ -41,17 +41,25 @@ func newFloatingIPEnv(t *testing.T, ports ...layout.FloatingIPPort) *floatingIPE
 	}
 	createBridge(o.client, "lan0", "10.91.0.254/24")
 	for i, name := range []string{"s1", "s2"} {
-		s, leads := newServer(t, "192.0.2."+name[1:]), filter.NewFloatingIPs(boottime.Now)
+		s := newServer(t, "192.0.2."+name[1:])
 		networktest.Connect(o.client, networktest.End{Name: name}, s.Host, networktest.End{Name: "eth1"})
 		createBridge(s.Host, "br0", "10.91.0."+name[1:]+"/24")
 		join(o.client, name, "lan0")
 		join(s.Host, "eth1", "br0")
-		s.fabric.opts.Protect, s.fabric.opts.ForwardFloatingIPs = filter.Apply, leads.Apply
-		s.Do(func() error { return leads.Extend(boottime.Now() + time.Hour) })
-		o.servers, o.forwarders = append(o.servers, s), append(o.forwarders, leads)
+		fence := s.newFence()
+		s.Do(func() error { return fence.Resume(boottime.Now() + time.Hour) })
+		o.servers, o.fences = append(o.servers, s), append(o.fences, fence)
 		o.applyOn(i, false)
 	}
 	return o
+}
+
+// newFence gives the server new filter state, as a restarted daemon has.
+func (s *server) newFence() *filter.Fence {
+	nat, fence := &filter.FloatingIPs{}, filter.NewFence(s.fabric.opts.ServerID, boottime.Now)
+	s.fabric.opts.Protect = filter.Apply
+	s.fabric.opts.ForwardFloatingIPs = func(list []layout.Network) error { return errors.Join(nat.Apply(list), fence.Apply(list)) }
+	return fence
 }
 
 func createBridge(h *networktest.Host, name, own string) {
@@ -82,7 +90,7 @@ func (o *floatingIPEnv) applyOn(server int, here bool) {
 	n := layout.Network{ID: "shop", Name: "shop", Number: 1, NAT: true, Subnets: []netip.Prefix{o.subnet}}
 	m, tap := o.machine.Member, layout.TapName(o.machine.Machine, o.machine.MAC)
 	if m.Local = here; here {
-		m.Tap = tap
+		m.Tap, m.MachineID = tap, "web"
 		n.FloatingIPs = []layout.FloatingIP{{Name: "site", IP: o.floatingIP, Bridge: "br0", Machine: "web", To: m.Addresses[0], Tap: tap, Ports: o.ports}}
 	} else {
 		m.Endpoint = netip.AddrFrom4([4]byte{192, 0, 2, byte(2 - server)}) // the other server
@@ -269,8 +277,8 @@ func TestLeaseExpiry(t *testing.T) { testLeaseExpiry(t, newFloatingIPEnv(t)) }
 
 func testLeaseExpiry(t *testing.T, o *floatingIPEnv) {
 	o.startOn(0)
-	s, leads := o.servers[0], o.forwarders[0]
-	s.Do(func() error { return leads.Limit(boottime.Now() + time.Second) })
+	s, fence := o.servers[0], o.fences[0]
+	s.Do(func() error { return fence.Limit(boottime.Now() + time.Second) })
 	o.wantResponder(0, "while the lease is valid")
 	time.Sleep(time.Second)
 	o.wantResponder(-1, "after the lease expires")
@@ -278,18 +286,17 @@ func testLeaseExpiry(t *testing.T, o *floatingIPEnv) {
 	if heard {
 		t.Error("the server announced the address after its lease expired")
 	}
-	s.Do(func() error { return leads.Extend(boottime.Now() + time.Hour) })
+	s.Do(func() error { return fence.Resume(boottime.Now() + time.Hour) })
 	o.wantResponder(0, "with a new lease")
 	if !o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.floatingIP) }) }) {
 		t.Error("the server did not announce the address")
 	}
 	// A restarted daemon adopts the existing rules, and its first lease may be shorter.
-	next := filter.NewFloatingIPs(boottime.Now)
+	next := s.newFence()
 	s.Do(func() error { return next.Limit(boottime.Now() + 100*time.Millisecond) })
 	time.Sleep(100 * time.Millisecond)
 	o.wantResponder(-1, "after the restarted daemon's shorter lease expires")
-	s.fabric.opts.ForwardFloatingIPs = next.Apply
-	s.Do(func() error { return next.Extend(boottime.Now() + time.Hour) })
+	s.Do(func() error { return next.Resume(boottime.Now() + time.Hour) })
 	s.Do(func() error { return s.fabric.apply(s.networks, true) })
 	o.wantResponder(0, "after the daemon restart")
 	s.apply()

@@ -35,6 +35,8 @@ type kernel struct {
 	rates map[int]uint64
 	// announced holds recently acquired floating IPs with pending announcements. See floatingip.go.
 	announced map[netip.Addr]announcement
+	// claimed maps each floating IP whose guest exists on this host to the address's bridge.
+	claimed map[netip.Addr]string
 }
 
 func newKernel(h *netlink.Handle, address, serverID string) *kernel {
@@ -113,6 +115,9 @@ func (k *kernel) reconcile(networks []layout.Network) networkErrors {
 	})
 	wanted := devices(networks, k.serverID)
 	for name, l := range links {
+		if len(networks) == 0 && layout.IsTap(name) {
+			failed.add(name, k.detach(l))
+		}
 		if wanted[name] || layout.IsTap(name) { // taps disappear with their guests
 			continue
 		}
@@ -121,6 +126,16 @@ func (k *kernel) reconcile(networks []layout.Network) networkErrors {
 		}
 	}
 	return failed
+}
+
+// detach removes a guest's device from its bridge. The filter rules are removed with the server's
+// last network, and a frozen container that is about to be killed must not answer on a host bridge.
+func (k *kernel) detach(tap netlink.Link) error {
+	delete(k.installed, tap.Attrs().Index)
+	if err := k.handle.LinkSetNoMaster(tap); err != nil && !errors.Is(err, unix.ENODEV) { // ENODEV: the guest has exited
+		return fmt.Errorf("detach device %s from its bridge: %w", tap.Attrs().Name, err)
+	}
+	return nil
 }
 
 func (k *kernel) network(links map[string]netlink.Link, n layout.Network) error {

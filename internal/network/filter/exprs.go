@@ -64,7 +64,7 @@ func not(w exprs) exprs {
 	rest := w[: len(w)-1 : len(w)-1]
 	if l, ok := w[len(w)-1].(*expr.Lookup); ok {
 		other := *l
-		other.Invert = true
+		other.Invert = !l.Invert
 		return append(rest, &other)
 	}
 	c := *w[len(w)-1].(*expr.Cmp)

@@ -88,17 +88,21 @@ func Apply(networks []layout.Network) error {
 
 // Installed reports whether the tables exist. Other software may have flushed the ruleset.
 func Installed() bool {
+	return tablesExist(tableName, families...) && tablesExist(firewallTable, nftables.TableFamilyBridge)
+}
+
+// tablesExist reports whether each of the families has a table with the given name.
+func tablesExist(name string, families ...nftables.TableFamily) bool {
 	c, err := nftables.New()
 	if err != nil {
 		return false
 	}
 	for _, f := range families {
-		if t, err := c.ListTableOfFamily(tableName, f); err != nil || t == nil {
+		if t, err := c.ListTableOfFamily(name, f); err != nil || t == nil {
 			return false
 		}
 	}
-	t, err := c.ListTableOfFamily(firewallTable, nftables.TableFamilyBridge)
-	return err == nil && t != nil
+	return true
 }
 
 // largeBuffers enlarges the netlink socket's buffers, because the kernel takes all changes in one
@@ -113,12 +117,17 @@ func hasTables(c *nftables.Conn) bool {
 	return err == nil && slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == tableName })
 }
 
-// resetTable replaces a table with an empty one, or deletes it if it is not wanted. It adds the
-// table first, because deleting a missing table fails.
-func resetTable(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nftables.Table {
-	t := &nftables.Table{Family: family, Name: tableName}
+// deleteTable deletes a table if it exists. It adds the table first, because deleting a missing
+// table fails.
+func deleteTable(c *nftables.Conn, t *nftables.Table) {
 	c.AddTable(t)
 	c.DelTable(t)
+}
+
+// resetTable replaces a table with an empty one, or deletes it if it is not wanted.
+func resetTable(c *nftables.Conn, family nftables.TableFamily, wanted bool) *nftables.Table {
+	t := &nftables.Table{Family: family, Name: tableName}
+	deleteTable(c, t)
 	if !wanted {
 		return nil
 	}

@@ -63,16 +63,24 @@ func everyFeature() []layout.Network {
 // list the whole ruleset, and fail if nft does.
 func TestNftListsRules(t *testing.T) {
 	h := networktest.NewHost(t)
-	addresses := NewFloatingIPs(func() time.Duration { return 0 })
+	addresses, fence := &FloatingIPs{}, NewFence("s1", func() time.Duration { return 0 })
 	h.Do(func() error { return Apply(everyFeature()) })
 	h.Do(func() error { return addresses.Apply(everyFeature()) })
-	h.Do(func() error { return addresses.Extend(time.Hour) })
+	h.Do(func() error { return fence.Apply(everyFeature()) })
+	h.Do(func() error { return fence.Resume(time.Hour) })
+	h.Do(func() error {
+		_, err := fence.Permit(everyFeature(), map[string]Permit{"": {Link: time.Hour, FloatingIPs: time.Hour}})
+		return err
+	})
 
 	text := nft(t, h, "list", "ruleset")
-	for _, table := range []string{tableName, firewallTable, floatingIPTable} {
+	for _, table := range []string{tableName, firewallTable, fenceTable} {
 		if !bytes.Contains(text, []byte("table bridge "+table)) {
 			t.Errorf("table %s is not listed", table)
 		}
+	}
+	if !bytes.Contains(text, []byte("table ip "+floatingIPTable)) {
+		t.Errorf("table %s is not listed", floatingIPTable)
 	}
 	if !json.Valid(nft(t, h, "--json", "list", "ruleset")) {
 		t.Error("the JSON listing is invalid")

@@ -82,6 +82,8 @@ type Member struct {
 	// Local is still false.
 	Tap   string
 	Local bool
+	// MachineID is the machine's ID. It is set only together with Tap.
+	MachineID string
 	// Rate is the machine's bandwidth limit in bytes per second in each direction, or 0 for none.
 	Rate uint64
 	// BootURL is the network boot URL of a machine on this server. It may be empty.
@@ -240,6 +242,7 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 	is := Member{Machine: m.GetMeta().GetName(), App: m.GetInstanceOf().GetApp(), MAC: i.GetMac(), Addresses: addresses(i), Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}
 	on := m.GetAssignment().GetServerId()
 	if onServer(m, serverID) {
+		is.MachineID = m.GetMeta().GetId()
 		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()
 	}
 	if is.Local = on == serverID; !is.Local {
