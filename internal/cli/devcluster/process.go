@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"golang.org/x/sys/unix"
 )
 
@@ -125,7 +126,8 @@ func withDescendants(all []process) []process {
 // start in the meantime, and returns the processes once all have stopped.
 //
 // A process in uninterruptible sleep (state D) is signaled once and not waited for. It may be
-// blocked on a disk that a stopped process serves, and it will stop as soon as it wakes.
+// blocked on a disk that a stopped process serves, and it will stop as soon as it wakes. The same
+// applies to a process in a frozen cgroup.
 func freeze(ctx context.Context, mark string, parts []Part) ([]process, error) {
 	signaled := map[int]bool{}
 	for {
@@ -136,7 +138,7 @@ func freeze(ctx context.Context, mark string, parts []Part) ([]process, error) {
 		found = slices.DeleteFunc(found, func(p process) bool { return !slices.Contains(parts, p.part) })
 		allStopped := true
 		for _, p := range found {
-			if p.state != 'T' && p.state != 't' && (p.state != 'D' || !signaled[p.pid]) {
+			if p.state != 'T' && p.state != 't' && (!signaled[p.pid] || p.state != 'D' && !cgroup.Frozen(p.pid)) {
 				allStopped, signaled[p.pid] = false, true
 				if err := signal(p, mark, unix.SIGSTOP); err != nil {
 					return nil, err

@@ -315,6 +315,9 @@ func (t *Tree) all() []string {
 
 // sweep kills the processes and removes the groups left by an earlier process.
 func (t *Tree) sweep() error {
+	if err := ignoreNotExist(t.KillAll()); err != nil {
+		return fmt.Errorf("kill leftover processes: %w", err)
+	}
 	var names []string
 	for _, dir := range t.all() {
 		entries, err := os.ReadDir(dir)
@@ -336,8 +339,16 @@ func (t *Tree) sweep() error {
 	return nil
 }
 
-// KillAll kills every process in every group of the tree.
+// KillAll kills every process in every group of the tree, and then undoes Tree.Freeze. Under cgroup
+// v1, a frozen process exits only once it is thawed.
 func (t *Tree) KillAll() error {
+	if err := t.killGroups(); err != nil {
+		return err
+	}
+	return t.Thaw()
+}
+
+func (t *Tree) killGroups() error {
 	if t.dirs.V2 != "" {
 		return write(t.dirs.V2, "cgroup.kill", "1")
 	}

@@ -44,6 +44,10 @@ func (t *Tree) Create(name string) (*Group, error) {
 			return nil, err
 		}
 	}
+	// The directory may be left from a frozen process with the same name.
+	if err := ignoreNotExist(g.Thaw()); err != nil {
+		return nil, err
+	}
 	if t.dirs.V2 != "" {
 		var err error
 		if g.v2, err = os.Open(filepath.Join(t.dirs.V2, name)); err != nil {
@@ -300,8 +304,14 @@ func isAlive(pid int) bool {
 	if err != nil {
 		return !errors.Is(err, os.ErrNotExist) && !errors.Is(err, unix.ESRCH)
 	}
-	after := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	return len(after) == 0 || after[0] != "Z" && after[0] != "X"
+	state := stateOf(stat)
+	return state != "Z" && state != "X"
+}
+
+// stateOf returns the state field of /proc/PID/stat, such as "R", or "" if there is none.
+func stateOf(stat []byte) string {
+	state, _, _ := strings.Cut(strings.TrimSpace(string(stat[bytes.LastIndexByte(stat, ')')+1:])), " ")
+	return state
 }
 
 // processes returns the PIDs in the cgroup at dir, excluding its child cgroups.

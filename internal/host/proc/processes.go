@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
@@ -206,23 +207,29 @@ func (s *Processes) wait(id string, one *process, cmd *exec.Cmd) {
 	s.opts.OnExit(exit)
 }
 
-// Kill kills a process and waits until it has exited. An unknown ID is not an error.
-func (s *Processes) Kill(ctx context.Context, id string) error {
+// Signal kills a process without waiting for it, and returns a channel that is closed when the
+// process has exited. An unknown ID is not an error.
+func (s *Processes) Signal(id string) <-chan struct{} {
 	s.mu.Lock()
-	one := s.byID[id]
-	switch {
+	defer s.mu.Unlock()
+	switch one := s.byID[id]; {
 	case one == nil:
 	case one.pid == 0:
 		one.killRequested = true
 	default:
 		s.signal(id, one)
 	}
-	s.mu.Unlock()
-	if one == nil {
+	return s.done(id)
+}
+
+// Kill kills a process and waits until it has exited. An unknown ID is not an error.
+func (s *Processes) Kill(ctx context.Context, id string) error {
+	exited := s.Signal(id)
+	if chans.IsClosed(exited) {
 		return nil
 	}
 	select {
-	case <-one.exited:
+	case <-exited:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("wait for %s to exit: %w", id, ctx.Err())
@@ -304,6 +311,11 @@ func (s *Processes) List() []Running {
 func (s *Processes) Done(id string) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.done(id)
+}
+
+// done is like Done, but the caller must hold s.mu.
+func (s *Processes) done(id string) <-chan struct{} {
 	if one := s.byID[id]; one != nil {
 		return one.exited
 	}
@@ -319,11 +331,11 @@ func (s *Processes) Exits() []Exit {
 	return s.exits.All()
 }
 
-// Empty reports whether there are no processes and no reservations.
-func (s *Processes) Empty() bool {
+// Has reports whether a process or a reservation with this ID exists.
+func (s *Processes) Has(id string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.byID) == 0
+	return s.byID[id] != nil
 }
 
 // Close prevents further starts, kills all processes and waits until they have exited.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -15,7 +16,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
@@ -24,15 +24,14 @@ import (
 // has exited.
 var ErrNoSupervisor = errors.New("no supervisor process is running")
 
-// Client is the daemon's end of its connection to the supervisor. It also tracks the lease
-// deadline, and kills the guests itself if the supervisor hangs. It is safe for concurrent use.
+// Client is the daemon's end of the connection. It also freezes the guests itself if the supervisor
+// hangs. It is safe for concurrent use.
 type Client struct {
-	nc         *net.UnixConn
-	reading    sync.WaitGroup
-	fence      *fence // nil if cgroups are unavailable
-	fenceAlarm *alarm // drives fence
-	features   []string
-	kept       fdStore
+	nc       *net.UnixConn
+	reading  sync.WaitGroup
+	backstop backstop
+	features []string
+	kept     fdStore
 
 	sendMu sync.Mutex
 
@@ -72,7 +71,7 @@ func Connect(ctx context.Context) (*Client, error) {
 		err = c.loadExits(ctx)
 	}
 	if err == nil {
-		err = c.startFence(ctx)
+		err = c.startBackstop(ctx)
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
@@ -86,32 +85,6 @@ func newClient(nc *net.UnixConn) *Client {
 	return c
 }
 
-// startFence makes the daemon kill the guests itself when the lease deadline passes, in case the
-// supervisor fails to.
-func (c *Client) startFence(ctx context.Context) error {
-	about, err := c.About(ctx)
-	if err != nil {
-		return err
-	}
-	groups := cgroup.Join(about.Groups)
-	if !groups.Usable() {
-		return nil // Only the parent can safely kill by PID.
-	}
-	ring, err := newAlarm()
-	if err != nil {
-		return err
-	}
-	c.fenceAlarm, c.fence = ring, &fence{now: boottime.Now, alarm: ring, after: fenceAfter, kill: func() {
-		_ = groups.KillAll() // On failure, the supervisor reports the error and the watchdog is the fallback.
-	}}
-	c.reading.Go(func() {
-		for ring.wait() == nil {
-			c.fence.enforce()
-		}
-	})
-	return nil
-}
-
 // Lost returns a channel that is closed when the connection to the supervisor is lost. From then
 // on, guests are no longer guaranteed to be fenced.
 func (c *Client) Lost() <-chan struct{} { return c.lost }
@@ -119,9 +92,7 @@ func (c *Client) Lost() <-chan struct{} { return c.lost }
 // Close closes the connection.
 func (c *Client) Close() error {
 	err := c.nc.Close()
-	if c.fence != nil {
-		c.fenceAlarm.close()
-	}
+	c.backstop.close()
 	c.kept.close()
 	c.reading.Wait()
 	return err
@@ -147,11 +118,7 @@ func (c *Client) Status(ctx context.Context, serving bool, text string) error {
 // SetDeadline sets the CLOCK_BOOTTIME time until which guests may run. It can only extend the
 // deadline; use LimitDeadline to shorten it.
 func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
-	if c.fence != nil {
-		if err := c.fence.extend(until); err != nil {
-			return err
-		}
-	}
+	defer c.backstop.expect(until)()
 	_, err := c.call(ctx, request{Op: opDeadline, Until: until})
 	return err
 }
@@ -161,16 +128,47 @@ func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
 // sent. That is safe because such a supervisor is never given a deadline that would need to be
 // shortened.
 func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
-	if c.fence != nil {
-		if err := c.fence.lower(until); err != nil {
-			return err
-		}
-	}
+	defer c.backstop.expect(until)()
 	if !c.Supports("lower") {
 		return nil
 	}
 	_, err := c.call(ctx, request{Op: opLower, Until: until})
 	return err
+}
+
+// Guests returns the fencing state of all guests. A supervisor that is too old to freeze guests
+// kills them instead, and reports none.
+func (c *Client) Guests(ctx context.Context) ([]Guest, error) {
+	if !c.Supports("freeze") {
+		return nil, nil
+	}
+	a, err := c.call(ctx, request{Op: opGuests})
+	return a.Fenced, err
+}
+
+// Permit lets each listed guest execute until the given CLOCK_BOOTTIME time even without a lease,
+// and thaws it if necessary. It revokes the permits of all other guests. Permits outlive the
+// daemon.
+func (c *Client) Permit(ctx context.Context, until map[string]time.Duration) error {
+	if !c.Supports("freeze") {
+		return nil
+	}
+	if len(until) > 0 {
+		defer c.backstop.expect(slices.Min(slices.Collect(maps.Values(until))))()
+	}
+	_, err := c.call(ctx, request{Op: opPermit, Permits: until})
+	return err
+}
+
+// Resume makes the current lease cover a guest whose lease has lapsed, and thaws the guest. checked
+// is the CLOCK_BOOTTIME time just before the caller read from the catalog that the guest is still
+// assigned to this server. Resume returns ErrDeadline unless the server has held its lease without
+// a break since then.
+func (c *Client) Resume(ctx context.Context, id string, checked time.Duration) error {
+	if _, err := c.call(ctx, request{Op: opResume, ID: id, Checked: checked}); err != nil {
+		return fmt.Errorf("resume guest %s: %w", id, err)
+	}
+	return nil
 }
 
 // Start implements proc.Runner. It returns ErrDeadline if guests are not allowed to run because the
@@ -393,6 +391,7 @@ func (c *Client) read() {
 			_ = c.nc.Close()
 			return
 		}
+		c.backstop.report(a.Next)
 		c.mu.Lock()
 		if a.Exit != nil {
 			c.exits.Add(*a.Exit)

@@ -90,6 +90,12 @@ func (c *conn) handle(ctx context.Context, r request) {
 		err = c.fdStore.put(r.ID, r.file)
 	case opLower:
 		err = c.guests.lower(r.Until)
+	case opPermit:
+		err = c.guests.permit(r.Permits)
+	case opResume:
+		err = c.guests.resume(r.ID, r.Checked)
+	case opGuests:
+		a.Fenced, err = c.guests.describe()
 	case opStatus:
 		c.manager.status(r.Serving, r.Text)
 	case opExits:
@@ -119,6 +125,7 @@ func (c *conn) send(a response) {
 // write is like send but requires the caller to hold c.sendMu. If the daemon does not accept the
 // response, the connection is closed, which ends the daemon.
 func (c *conn) write(a response) {
+	a.Next = time.Duration(c.guests.next.Load())
 	line, err := json.Marshal(a)
 	if err == nil {
 		_ = c.nc.SetWriteDeadline(time.Now().Add(writeTimeout))

@@ -29,6 +29,9 @@ const (
 	opLower    op = "lower"
 	opStatus   op = "status"
 	opExits    op = "exits"
+	opPermit   op = "permit"
+	opResume   op = "resume"
+	opGuests   op = "guests"
 )
 
 // request is one JSON line from the daemon. Each request gets exactly one response, but responses
@@ -40,6 +43,9 @@ type request struct {
 	Process *proc.Process `json:"process,omitempty"`
 	ID      string        `json:"id,omitempty"`
 	Limits  cgroup.Limits `json:"limits,omitzero"`
+	// Checked is the argument of Client.Resume, and Permits that of Client.Permit.
+	Checked time.Duration            `json:"checked,omitempty"`
+	Permits map[string]time.Duration `json:"permits,omitempty"`
 	// Serving and Text are forwarded to the service manager. Serving means that startup is
 	// complete, and Text is the status line.
 	Serving bool   `json:"serving,omitempty"`
@@ -70,9 +76,13 @@ type response struct {
 	Exited string         `json:"exited,omitempty"`
 	// Exit describes the exit that this notification reports. Exits lists earlier exits, in reply
 	// to an opExits request.
-	Exit  *proc.Exit  `json:"exit,omitempty"`
-	Exits []proc.Exit `json:"exits,omitempty"`
-	About *About      `json:"about,omitempty"`
+	Exit   *proc.Exit  `json:"exit,omitempty"`
+	Exits  []proc.Exit `json:"exits,omitempty"`
+	About  *About      `json:"about,omitempty"`
+	Fenced []Guest     `json:"fenced,omitempty"`
+	// Next is when the supervisor must next enforce the fence. Every message carries it, so that the
+	// daemon can check on the supervisor at that time.
+	Next time.Duration `json:"next,omitempty"`
 }
 
 // codes maps wire codes to sentinel errors.
@@ -102,9 +112,8 @@ func (a *response) err() error {
 	return nil
 }
 
-// maxLine is the maximum line length in bytes. A guest's arguments are the largest part of any
-// message.
-const maxLine = 256 << 10
+// maxLine is the maximum line length in bytes. It allows for a list of several thousand guests.
+const maxLine = 1 << 20
 
 // lines returns a scanner that yields one message per line.
 func lines(r io.Reader) *bufio.Scanner {
@@ -127,7 +136,7 @@ func parseRequest(line []byte) (request, error) {
 		return r, errors.New("start request does not specify a process")
 	}
 	switch r.Op {
-	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits:
+	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits, opPermit, opResume, opGuests:
 		return r, nil
 	}
 	return r, fmt.Errorf("unknown operation %q", r.Op)

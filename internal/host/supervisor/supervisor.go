@@ -61,7 +61,7 @@ const (
 	// supports beyond those of the first supervisor version. The daemon needs the list because an
 	// upgrade replaces the daemon but leaves the old supervisor running.
 	featuresEnv       = "ARGON_GUARD_KNOWS"
-	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts"
+	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts,freeze"
 	// storedFilesEnv is the environment variable that lists the names of the files in the fd store,
 	// as a JSON array. The daemon inherits those files as consecutive descriptors after childFD.
 	storedFilesEnv = "ARGON_GUARD_KEPT"
@@ -94,7 +94,7 @@ func Run(ctx context.Context, o Options) error {
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		for timer.wait() == nil {
-			g.guests.enforce()
+			g.enforce()
 		}
 	})
 	err = g.runWithWatchdog(ctx)
@@ -267,7 +267,19 @@ func (g *supervisor) runDaemon(ctx context.Context) error {
 	close(ended)
 	_ = ours.Close()
 	serving.Wait()
+	// The daemon's backstop may have frozen all guests, and can no longer undo that.
+	g.enforce()
+	if err := g.guests.opts.Tree.Thaw(); err != nil {
+		g.opts.Log.Error("failed to thaw the guests' parent cgroup", "err", err)
+	}
 	return err
+}
+
+// enforce freezes the guests that may no longer execute.
+func (g *supervisor) enforce() {
+	if err := g.guests.enforce(); err != nil {
+		g.opts.Log.Error("failed to schedule the next fencing check", "err", err)
+	}
 }
 
 // stopWhenDone signals the daemon to stop when ctx is done, and kills it after a timeout. For a
