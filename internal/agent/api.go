@@ -41,6 +41,14 @@ func (a *Agent) Connect(ctx context.Context, volumeID string) (*volume.Connectio
 	return a.volumes.Connect(ctx, volumeID)
 }
 
+// Promise rules out a takeover of a volume for d. See volume.Reconciler.Promise.
+func (a *Agent) Promise(ctx context.Context, volumeID string, d time.Duration) error {
+	return a.volumes.Promise(ctx, volumeID, d)
+}
+
+// Thawed sets the clock of a machine's guest after the supervisor has thawed the guest.
+func (a *Agent) Thawed(machineID string) { a.machines.Thawed(machineID) }
+
 // ReplicaFound records that a replica exists on this server, for example on a newly added disk.
 func (a *Agent) ReplicaFound(volumeID string, replicaID uint32) {
 	a.replicas.ReplicaFound(volumeID, replicaID)

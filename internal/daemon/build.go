@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/app"
+	"github.com/argon-cluster/argon/internal/agent/fence"
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
 	"github.com/argon-cluster/argon/internal/agent/imagestore"
 	"github.com/argon-cluster/argon/internal/agent/meter"
@@ -85,6 +86,7 @@ type memberParts struct {
 	appEtcd    func(context.Context) (*clientv3.Client, error)
 	secrets    *secrets.Manager
 	gate       *lease.Gate
+	fence      *fence.Coordinator
 	data       *dataport.Port
 	// dataAddress is an optional additional address for the data port.
 	dataAddress string
@@ -173,6 +175,10 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Passed:      s.metrics.Passed, StartLimit: s.StartLimit,
 		Now: time.Now, Log: s.Log,
 	})
+	m.fence = fence.New(fence.Options{
+		ServerID: id, Store: m.store, View: m.view, Supervisor: s.Supervisor, Networks: m.networks, Identify: identifyGuest,
+		Promise: m.agent.Promise, Thawed: m.agent.Thawed, Emit: m.events.Put, Now: boottime.Now, Log: s.Log,
+	})
 	m.disks.OnFound(m.agent.ReplicaFound)
 	m.appEtcd = func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }
 	m.apps = app.NewServices(app.Options{
@@ -182,7 +188,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.data = s.newDataPort(m, clusterID)
 	s.metrics.Add(served, metrics.Parts{
 		ServerID: id, State: m.view.State, Behind: m.view.Behind,
-		Load: m.agent.Load, Events: m.events.Len,
+		Load: m.agent.Load, Events: m.events.Len, Fencing: m.fence.Stats,
 	})
 	return m, nil
 }
@@ -276,7 +282,7 @@ func (m *memberParts) onLeaseRenewed(ctx context.Context, s *server) func(time.D
 		if err := s.Supervisor.SetDeadline(ctx, until); err != nil {
 			s.Log.Error("failed to send lease deadline to supervisor", "err", err)
 		}
-		m.networks.LeaseRenewed(until)
+		m.fence.LeaseRenewed(until)
 		if left, held := m.gate.Renewed(until); held {
 			s.metrics.LeaseRenewed(left)
 		}

@@ -23,16 +23,21 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/host/supervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
 // nopSupervisor is a Supervisor that does nothing.
 type nopSupervisor struct{}
 
-func (nopSupervisor) SetDeadline(context.Context, time.Duration) error   { return nil }
-func (nopSupervisor) LimitDeadline(context.Context, time.Duration) error { return nil }
-func (nopSupervisor) Ready(context.Context) error                        { return nil }
-func (nopSupervisor) Status(context.Context, bool, string) error         { return nil }
+func (nopSupervisor) SetDeadline(context.Context, time.Duration) error       { return nil }
+func (nopSupervisor) LimitDeadline(context.Context, time.Duration) error     { return nil }
+func (nopSupervisor) Guests(context.Context) ([]supervisor.Guest, error)     { return nil, nil }
+func (nopSupervisor) Permit(context.Context, map[string]time.Duration) error { return nil }
+func (nopSupervisor) Resume(context.Context, string, time.Duration) error    { return nil }
+func (nopSupervisor) Kill(context.Context, string) error                     { return nil }
+func (nopSupervisor) Ready(context.Context) error                            { return nil }
+func (nopSupervisor) Status(context.Context, bool, string) error             { return nil }
 
 // realServer is a complete in-process server with a fake hypervisor.
 type realServer struct {

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/agent/fence"
+
 	"golang.org/x/sync/errgroup"
 
 	"github.com/argon-cluster/argon/internal/agent/metrics"
@@ -44,7 +46,7 @@ type Options struct {
 	Version string
 	// Hypervisor runs guests.
 	Hypervisor hypervisor.Hypervisor
-	// Supervisor kills the guests if the server's lease is not renewed in time.
+	// Supervisor freezes the guests if the server's lease is not renewed in time.
 	Supervisor Supervisor
 	// StopTimeout is how long a graceful stop waits for machines to migrate or shut down. Zero
 	// means no wait.
@@ -85,6 +87,7 @@ func IsFatal(err error) bool {
 
 // Supervisor is the parent process that outlives the daemon.
 type Supervisor interface {
+	fence.Supervisor
 	// SetDeadline sets the CLOCK_BOOTTIME time until which guests may run.
 	SetDeadline(ctx context.Context, until time.Duration) error
 	// LimitDeadline lowers the deadline to until if it is currently later.

@@ -117,3 +117,8 @@ func (o *Options) clusterPorts() loopback.Ports {
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}
 }
+
+// identifyGuest returns the machine and the epoch of one of the supervisor's processes.
+func identifyGuest(processID string) (machineID string, epoch uint64, ok bool) {
+	return machine.ParseGuestID(strings.TrimPrefix(processID, app.ProcessPrefix))
+}

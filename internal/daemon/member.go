@@ -43,6 +43,7 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	base.Go(func() error {
 		return s.member.Lease.Keep(baseCtx, m.view, s.limitLease(baseCtx, m), m.onLeaseRenewed(baseCtx, s))
 	})
+	base.Go(func() error { return m.fence.Run(baseCtx) })
 	base.Go(func() error { return m.networks.RunFloatingIPs(baseCtx) })
 	listen := func(address string) (net.Listener, error) { return listenTCP(baseCtx, "data", address, s.DataPort) }
 	base.Go(func() error { return m.data.Serve(baseCtx, data, m.dataAddress, listen) })
@@ -89,6 +90,7 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 // run, and how long the kernel answers for the guests' IP addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
+		m.fence.LimitLease(until)
 		return errors.Join(s.Supervisor.LimitDeadline(ctx, until), m.networks.LimitLease(until))
 	}
 }

@@ -70,6 +70,23 @@ func (g *guest) resume(ctx context.Context, after guestPause) error {
 	if err := g.handle.Resume(ctx); err != nil {
 		return err
 	}
+	g.notePause(after)
+	return nil
+}
+
+// Thawed sets the clock of a machine's guest after the supervisor has thawed the guest.
+func (rc *Reconciler) Thawed(machineID string) {
+	rc.table.mu.Lock()
+	defer rc.table.mu.Unlock()
+	if m := rc.table.machines[machineID]; m != nil {
+		for _, g := range m.guests {
+			g.notePause(guestPause{})
+		}
+	}
+}
+
+// notePause signals pollGuestAgent to set the guest's clock. It never blocks.
+func (g *guest) notePause(after guestPause) {
 	select {
 	case <-g.pauses: // Discard an earlier pause that has not been handled yet.
 	default:
@@ -78,7 +95,6 @@ func (g *guest) resume(ctx context.Context, after guestPause) error {
 	case g.pauses <- after:
 	default: // A concurrent caller has just signaled.
 	}
-	return nil
 }
 
 // clockTries is the number of attempts, one tick apart, to set a guest's clock. The guest agent may

@@ -29,8 +29,8 @@ func MachineOf(guestID string) string {
 	return guestID
 }
 
-// parseGuestID is the inverse of GuestID.
-func parseGuestID(guestID string) (machineID string, epoch uint64, ok bool) {
+// ParseGuestID is the inverse of GuestID.
+func ParseGuestID(guestID string) (machineID string, epoch uint64, ok bool) {
 	i := strings.LastIndexByte(guestID, '-')
 	if i <= 0 {
 		return "", 0, false

@@ -136,7 +136,7 @@ func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, 
 // cleanUp releases the ports and directory of a guest that has exited or failed to start.
 func (l *launcher) cleanUp(g *guest) {
 	l.ports.Close(g.id)
-	machineID, _, _ := parseGuestID(g.id)
+	machineID, _, _ := ParseGuestID(g.id)
 	l.dirs.Remove(g.id, machineID)
 	l.table.mu.Lock()
 	defer l.table.mu.Unlock()

@@ -319,13 +319,13 @@ func TestStatusCountsStartsAndKeepsTheTime(t *testing.T) {
 }
 
 func TestGuestID(t *testing.T) {
-	id, epoch, ok := parseGuestID(GuestID("01J9-X", 42))
+	id, epoch, ok := ParseGuestID(GuestID("01J9-X", 42))
 	if id != "01J9-X" || epoch != 42 || !ok {
 		t.Errorf("got %q, %d, %v", id, epoch, ok)
 	}
 	for _, bad := range []string{"", "m", "-1", "m-", "m-x", "m-99999999999999999999"} {
-		if _, _, ok := parseGuestID(bad); ok {
-			t.Errorf("parseGuestID(%q) succeeded, want failure", bad)
+		if _, _, ok := ParseGuestID(bad); ok {
+			t.Errorf("ParseGuestID(%q) succeeded, want failure", bad)
 		}
 	}
 }

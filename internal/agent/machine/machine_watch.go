@@ -83,7 +83,7 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 	rc.launcher.cleanUp(g)
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
-	machineID, _, _ := parseGuestID(g.id)
+	machineID, _, _ := ParseGuestID(g.id)
 	local := rc.table.machine(machineID)
 	delete(local.guests, g.epoch)
 	if rc.Now().Sub(g.since) >= longRun || crash == "" {

@@ -112,7 +112,7 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 	defer rc.table.mu.Unlock()
 	clear(rc.table.machines)
 	for id, by := range guests {
-		machineID, epoch, ok := parseGuestID(id)
+		machineID, epoch, ok := ParseGuestID(id)
 		if !ok {
 			rc.Log.Error("ignoring guest with an invalid ID", "guest", id)
 			continue

@@ -38,7 +38,7 @@ func New(version string, log *slog.Logger) *Server {
 		registry: prometheus.NewRegistry(),
 		leaseMargin: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "argon_lease_margin_seconds",
-			Help:    "Time remaining on the server's lease at renewal. Bucket 0 counts renewals after the lease had expired, which also stops the server's machines.",
+			Help:    "Time remaining on the server's lease at renewal. Bucket 0 counts renewals after the lease had expired.",
 			Buckets: []float64{0, 0.5, 1, 1.5, 2, 5, 20},
 		}),
 		pass: prometheus.NewHistogram(prometheus.HistogramOpts{

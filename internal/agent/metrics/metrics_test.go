@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"bytes"
+	"context"
 	"log/slog"
 	"maps"
 	"net/http"
@@ -18,6 +19,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/fence"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -57,7 +59,8 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	s, served = New("v1", slog.New(slog.DiscardHandler)), NewVolumes(state)
 	s.Add(served, Parts{
 		ServerID: "S", State: state, Behind: func() time.Duration { return time.Second }, Events: func() int { return 3 },
-		Load: func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M", "C"}} },
+		Fencing: func(context.Context) fence.Stats { return fence.Stats{Lapses: 1, Resumed: 2, Frozen: 3} },
+		Load:    func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M", "C"}} },
 	})
 	t.Cleanup(s.RegisterLeader(func() int { return 4 }))
 	return s, served, st
@@ -94,6 +97,9 @@ func TestExportedMetrics(t *testing.T) {
 	text := scrape(t, s, false)
 	wantLines(t, text, true,
 		`argon_build_info{version="v1"} 1`,
+		`argon_lease_lapses_total 1`,
+		`argon_lease_lapse_guests_total{outcome="resumed"} 2`,
+		`argon_guests_frozen 3`,
 		`argon_volume_request_duration_seconds_bucket{op="write",volume="db",le="0.001"} 0`,
 		`argon_volume_request_duration_seconds_bucket{op="write",volume="db",le="0.005"} 1`,
 		`argon_volume_request_duration_seconds_count{op="flush",volume="db"} 0`,

@@ -1,12 +1,14 @@
 package metrics
 
 import (
+	"context"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
+	"github.com/argon-cluster/argon/internal/agent/fence"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -21,6 +23,8 @@ type Parts struct {
 	Load   func() agent.Load
 	// Events returns the number of events that are waiting to be written to the catalog.
 	Events func() int
+	// Fencing returns the statistics of the lease's lapses.
+	Fencing func(context.Context) fence.Stats
 }
 
 var (
@@ -33,6 +37,10 @@ var (
 	appInstances     = desc("argon_app_instances", "Number of app instances assigned to this server, by state.", "state")
 	appInstanceState = desc("argon_app_instance_state", "1 for the current state of an app instance on this server.", "app", "app_instance", "state")
 	machineState     = desc("argon_machine_state", "1 for the current state of a machine on this server.", "machine", "state")
+	lapses           = desc("argon_lease_lapses_total", "Number of times that the server lost its lease and regained it.")
+	lapsedSeconds    = desc("argon_lease_lapsed_seconds_total", "Total time from losing the lease until the server's guests were resumed or killed.")
+	lapsedGuests     = desc("argon_lease_lapse_guests_total", "Number of guests that outlived a lease, by what happened to them.", "outcome")
+	frozenGuests     = desc("argon_guests_frozen", "Number of guests that are frozen because the server has no lease.")
 	diskProblem      = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
 	diskFree         = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
 	diskSize         = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
@@ -56,6 +64,7 @@ func (p Parts) Collect(out chan<- prometheus.Metric) {
 	out <- gauge(eventsWaiting, p.Events())
 	out <- gauge(guests, load.Guests)
 	p.machines(st, load, out)
+	p.fencing(out)
 	unusable := 0
 	if record.BadDisk(st.Servers.Get(p.ServerID)) != nil {
 		unusable = 1
@@ -65,6 +74,21 @@ func (p Parts) Collect(out chan<- prometheus.Metric) {
 		out <- gauge(diskFree, u.GetFreeBytes())
 		out <- gauge(diskSize, u.GetTotalBytes())
 	}
+}
+
+// fencingTimeout bounds the wait for the supervisor during a scrape.
+const fencingTimeout = time.Second
+
+func (p Parts) fencing(out chan<- prometheus.Metric) {
+	ctx, cancel := context.WithTimeout(context.Background(), fencingTimeout)
+	defer cancel()
+	stats := p.Fencing(ctx)
+	out <- counter(lapses, stats.Lapses)
+	out <- counter(lapsedSeconds, stats.Lapsed.Seconds())
+	out <- counter(lapsedGuests, stats.Resumed, "resumed")
+	out <- counter(lapsedGuests, stats.KeptRunning, "kept_running")
+	out <- counter(lapsedGuests, stats.Killed, "killed")
+	out <- gauge(frozenGuests, stats.Frozen)
 }
 
 func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheus.Metric) {

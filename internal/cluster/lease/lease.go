@@ -96,8 +96,12 @@ type leaseTimes struct {
 
 func timesOf(s *argonv1.Settings) leaseTimes {
 	ttl := record.Lease(s)
-	return leaseTimes{ttl: ttl, interval: ttl / 6, attempt: ttl / 4, margin: ttl / 10}
+	return leaseTimes{ttl: ttl, interval: ttl / 6, attempt: ttl / 4, margin: Margin(ttl)}
 }
+
+// Margin returns how much earlier than other servers a server must treat a lease or a promise of the
+// given length as expired. It allows for clock drift and for the time to freeze guests.
+func Margin(ttl time.Duration) time.Duration { return ttl / 10 }
 
 const (
 	// leaseRetry is the minimum delay after a renewal that failed immediately.

@@ -86,12 +86,19 @@ func (w *harness) child(of int) (pid int) {
 	return pid
 }
 
-// A guest and its descendants are killed when the lease expires, whatever state they are in.
+// A guest and its descendants can be killed whatever state they are in. Without a freezer, a guest is
+// killed when the lease expires.
 func TestKillGuestInAnyState(t *testing.T) {
 	t.Run("stopped", func(t *testing.T) {
-		forEachKillMethod(t, func(_ *testing.T, w *harness, _ bool) {
-			guest := w.startFor(2*time.Second, "a")
+		forEachKillMethod(t, func(_ *testing.T, w *harness, groups bool) {
+			w.must("deadline 1h")
+			guest := w.must("start a")
 			w.signal(guest, unix.SIGSTOP)
+			w.must("lower 0s")
+			if groups {
+				w.waitFrozen(guest, true)
+				w.must("kill a")
+			}
 			w.waitExited(guest)
 		})
 	})
@@ -140,18 +147,24 @@ func (w *harness) fifo(name string) string {
 	return path
 }
 
-// If the supervisor is stalled when the lease expires, the daemon kills the guests.
+// If the supervisor is stalled when the lease expires, the daemon freezes the guests. Once the
+// supervisor responds again, only the guests without a permit stay frozen.
 func TestSupervisorHangs(t *testing.T) {
 	forEachKillMethod(t, func(t *testing.T, w *harness, groups bool) {
 		if !groups {
 			t.Skip("only the parent can kill process groups")
 		}
 		w.must("ready")
-		guest := w.startFor(2*time.Second, "a")
+		w.must("deadline 1h")
+		guest, exempt := w.must("start a"), w.must("start b")
+		w.must("permit b 1h")
 		w.signal(w.cmd.Process.Pid, unix.SIGSTOP)
-		w.waitExited(guest)
+		w.must("expire 1s")
+		w.waitFrozen(guest, true)
 		w.signal(w.cmd.Process.Pid, unix.SIGCONT)
-		w.must("done a")
+		w.waitFrozen(exempt, false)
+		w.waitUntil("the supervisor has frozen the guest", func() bool { return w.command("frozen") == "a" })
+		w.waitFrozen(guest, true)
 	})
 }
 
@@ -201,8 +214,7 @@ func TestDeadlineIsLowered(t *testing.T) {
 	w.must("lower 2h")
 	w.must("start b")
 	w.must("lower 100ms")
-	w.waitExited(guest)
-	w.must("done b")
+	w.waitFenced(guest)
 }
 
 func TestCannotLimit(t *testing.T) {
@@ -270,7 +282,9 @@ func TestHostSuspend(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g.enforce()
+	if err := g.enforce(); err != nil {
+		t.Fatal(err)
+	}
 	if !alive(pid) || !g.fenced() {
 		t.Fatal("guest was killed before its lease expired")
 	}
@@ -280,7 +294,9 @@ func TestHostSuspend(t *testing.T) {
 	if g.fenced() {
 		t.Error("watchdog would be fed while a guest runs without a lease")
 	}
-	g.enforce()
+	if err := g.enforce(); err != nil {
+		t.Fatal(err)
+	}
 	(&harness{t: t}).waitExited(pid)
 	if _, err := g.Reserve("b"); !errors.Is(err, ErrDeadline) {
 		t.Errorf("Reserve after suspend: got %v, want ErrDeadline", err)
@@ -386,29 +402,10 @@ func TestKillRacesWithStart(t *testing.T) {
 	cancel()
 	c.begin(gone, request{Seq: 2, Op: opKill, ID: "a"})()
 	start()
-	for deadline := time.Now().Add(timeout); !g.Empty() && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(timeout); g.Has("a") && time.Now().Before(deadline); {
 		time.Sleep(time.Millisecond)
 	}
 	if list := g.List(); len(list) != 0 {
 		t.Errorf("still running: %v", list)
-	}
-}
-
-// Moving the lease deadline earlier also affects the daemon's backup timer, which kills the guests
-// if the supervisor hangs.
-func TestFenceLower(t *testing.T) {
-	kills := 0
-	ring, err := newAlarm()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ring.close()
-	f := &fence{now: func() time.Duration { return 10 * time.Second }, alarm: ring, after: fenceAfter, kill: func() { kills++ }}
-	if err := errors.Join(f.extend(time.Minute), f.lower(5*time.Second), f.lower(time.Hour)); err != nil {
-		t.Fatal(err)
-	}
-	f.enforce()
-	if kills != 1 {
-		t.Errorf("guests were killed %d times, want 1", kills)
 	}
 }

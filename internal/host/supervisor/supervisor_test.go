@@ -130,6 +130,27 @@ func executeCommand(c *Client, dir string, words []string) string {
 	case "lower":
 		d, _ := time.ParseDuration(arg(1))
 		err = c.LimitDeadline(ctx, boottime.Now()+d)
+	case "expire": // Lower the deadline without waiting for the supervisor.
+		d, _ := time.ParseDuration(arg(1))
+		go func() { _ = c.LimitDeadline(ctx, boottime.Now()+d) }()
+	case "permit":
+		d, _ := time.ParseDuration(arg(2))
+		err = c.Permit(ctx, map[string]time.Duration{arg(1): boottime.Now() + d})
+	case "resume": // The second argument is how long ago the assignment was checked.
+		ago, _ := time.ParseDuration(arg(2))
+		err = c.Resume(ctx, arg(1), boottime.Now()-ago)
+	case "frozen":
+		var guests []Guest
+		if guests, err = c.Guests(ctx); err == nil {
+			var ids []string
+			for _, g := range guests {
+				if g.Frozen {
+					ids = append(ids, g.ID)
+				}
+			}
+			slices.Sort(ids)
+			return strings.Join(ids, " ")
+		}
 	case "exit":
 		code, _ := strconv.Atoi(arg(1))
 		os.Exit(code)
@@ -313,6 +334,18 @@ func (w *harness) waitExited(pid int) {
 	w.waitUntil(fmt.Sprintf("process %d has exited", pid), func() bool { return !alive(pid) })
 }
 
+// waitFrozen waits until a live process is frozen or thawed.
+func (w *harness) waitFrozen(pid int, frozen bool) {
+	w.t.Helper()
+	w.waitUntil(fmt.Sprintf("process %d is alive with frozen = %v", pid, frozen), func() bool { return cgroup.Frozen(pid) == frozen && alive(pid) })
+}
+
+// waitFenced waits until a guest is frozen or, on a host without cgroups, has been killed.
+func (w *harness) waitFenced(pid int) {
+	w.t.Helper()
+	w.waitUntil(fmt.Sprintf("process %d is frozen or has exited", pid), func() bool { return cgroup.Frozen(pid) || !alive(pid) })
+}
+
 func alive(pid int) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -350,11 +383,10 @@ func TestGuestsSurviveDaemonRestart(t *testing.T) {
 	}
 }
 
-func TestDeadlineKillsGuests(t *testing.T) {
+func TestDeadlineFencesGuests(t *testing.T) {
 	t.Run("daemon running", func(t *testing.T) {
 		w := newHarness(t, "")
-		w.waitExited(w.startFor(time.Second, "a"))
-		w.must("done a")
+		w.waitFenced(w.startFor(time.Second, "a"))
 		if got := w.command("start b"); !strings.Contains(got, ErrDeadline.Error()) {
 			t.Errorf("start without a lease: %q", got)
 		}
@@ -368,10 +400,11 @@ func TestDeadlineKillsGuests(t *testing.T) {
 			daemon := w.must("pid")
 			guest := w.startFor(time.Second, "a")
 			w.signal(daemon, halt)
-			w.waitExited(guest)
+			w.waitFenced(guest)
 			if halt == unix.SIGSTOP {
 				w.signal(daemon, unix.SIGCONT)
 			}
+			w.must("kill a")
 			w.must("done a") // The supervisor has seen the exit too.
 			if got := w.command("list"); got != "" {
 				t.Errorf("still running: %q", got)
