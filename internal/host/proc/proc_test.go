@@ -59,8 +59,8 @@ func TestStartFailure(t *testing.T) {
 		`no stored file descriptor "web"`: {ID: "a", Path: "true", Files: []string{"web"}},
 		"process ID is required":          {Path: "true"},
 	} {
-		if err := run(t, s, p); err == nil || !strings.Contains(err.Error(), want) || s.Has(p.ID) {
-			t.Errorf("got %v, want %q; Has() = %v", err, want, s.Has(p.ID))
+		if err := run(t, s, p); err == nil || !strings.Contains(err.Error(), want) || !s.Empty() {
+			t.Errorf("got %v, want %q; Empty() = %v", err, want, s.Empty())
 		}
 	}
 }

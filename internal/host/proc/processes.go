@@ -331,6 +331,13 @@ func (s *Processes) Exits() []Exit {
 	return s.exits.All()
 }
 
+// Empty reports whether there are no processes and no reservations.
+func (s *Processes) Empty() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.byID) == 0
+}
+
 // Has reports whether a process or a reservation with this ID exists.
 func (s *Processes) Has(id string) bool {
 	s.mu.Lock()
