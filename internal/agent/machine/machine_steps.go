@@ -234,7 +234,7 @@ func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverN
 			!proto.Equal(m.GetStatus(), seen.GetStatus()) {
 			return reconcile.ErrStale
 		}
-		old = m.GetStatus()
+		old = record.ReportedStatus(m)
 		if !o.apply(m, rc.ServerID, rc.Now()) {
 			return reconcile.ErrStale
 		}

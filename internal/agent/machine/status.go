@@ -124,7 +124,7 @@ const processHalted = "guest process was stopped by a signal"
 
 // apply writes an observation to a machine's status and reports whether the status changed.
 func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) bool {
-	old := m.GetStatus()
+	old, markedLost := record.ReportedStatus(m), m.GetStatus().GetBeforeLoss() != nil
 	next := &argonv1.MachineStatus{
 		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: reconcile.Sanitize(o.reason),
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
@@ -138,7 +138,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 		next.MachineType = old.GetMachineType()
 	}
 	same := old.GetState() == next.State && old.GetUnhealthy() == o.unhealthy && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
-	if same && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
+	if same && !markedLost && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
 		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
 		slices.EqualFunc(old.GetDiskSizes(), o.diskSizes, func(a, b *argonv1.DiskSize) bool { return proto.Equal(a, b) }) {
 		return false

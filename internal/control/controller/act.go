@@ -134,6 +134,9 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 		for _, rec := range a.Delete {
 			txn.Delete(rec)
 		}
+		for id, revision := range a.lostServers {
+			txn.WhileLost(id, revision)
+		}
 	}
 	return txn.Commit(ctx)
 }

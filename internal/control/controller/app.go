@@ -254,7 +254,7 @@ func (p *Planner) misplaced(g *argonv1.App, m *argonv1.Machine) bool {
 // controller cannot act on the instance.
 func (p *Planner) onLostServer(m *argonv1.Machine) bool {
 	on := m.GetInstanceOf().GetServerId()
-	return on != "" && p.lost(on)
+	return on != "" && p.appearsLost(on)
 }
 
 // isSettled reports whether an instance has been healthy for apps.MinHealthyTime.

@@ -8,8 +8,9 @@
 // package agent.
 //
 // A plan based on stale records is harmless: each action carries the revisions it was computed from
-// and has no effect if any of them has changed. Two concurrent leaders, a leader that was frozen
-// for minutes, or a leader that dies between two actions therefore leave no partial changes.
+// and has no effect if any of them has changed, or if a server that it assumes to be lost has a
+// lease again. Two concurrent leaders, a leader that was frozen for minutes, or a leader that dies
+// between two actions therefore leave no partial changes.
 package controller
 
 import (

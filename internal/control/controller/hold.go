@@ -26,8 +26,7 @@ func (p *Planner) hold(m *argonv1.Machine, hold machines.Hold) {
 	}
 	next := proto.CloneOf(m)
 	p.endMigration(next, "server "+server+" was lost")
-	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, reason)
-	next.Status.BeforeLoss = record.LastReport(m)
+	p.setWaiting(next, reason)
 	var events []*argonv1.Event
 	if !strings.HasPrefix(m.GetStatus().GetReason(), "server "+server+" is lost") {
 		events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", reason))

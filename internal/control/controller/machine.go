@@ -116,33 +116,32 @@ func (p *Planner) place(m *argonv1.Machine) {
 			events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", prefix))
 		}
 	}
-	if p.interrupted(m) {
-		events = append(events, p.onLoss(next)...)
-	}
 	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // the instance is bound to the lost server, and runs again when that server returns
-		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, prefix)
+		p.setWaiting(next, prefix)
 		p.putMachine(m, next, "is waiting for its server", events...)
 		return
 	}
 	if waits := p.waitsForDisk(m); waits != "" {
 		p.wait()
-		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, waits))
+		p.setWaiting(next, join(prefix, waits))
 		p.putMachine(m, next, "is waiting: "+waits, events...)
 		return
 	}
-	serverID, err := machines.Place(p.ledger, next)
+	placed, policyEvents := p.onLoss(next)
+	serverID, err := machines.Place(p.ledger, placed)
 	if err != nil {
 		p.wait()
-		if waits := p.preemptFor(next); waits != "" {
-			p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, waits))
+		if waits := p.preemptFor(placed); waits != "" {
+			p.setWaiting(next, join(prefix, waits))
 			p.putMachine(m, next, waits, events...)
 			return
 		}
-		p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, err.Error()))
+		p.setWaiting(next, join(prefix, err.Error()))
 		events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-unplaceable", err.Error()))
 		p.putMachine(m, next, "cannot be placed: "+err.Error(), events...)
 		return
 	}
+	next, events = placed, append(events, policyEvents...)
 	workload.Assign(next.Assignment, serverID)
 	next.Run.StartOn = ""
 	if record.Restarting(m.GetAssignment()) {
@@ -155,19 +154,22 @@ func (p *Planner) place(m *argonv1.Machine) {
 	p.putMachine(m, next, "is placed on "+p.name(serverID), events...)
 }
 
-// onLoss applies the failover policy of a machine whose server was lost while it was running.
-func (p *Planner) onLoss(m *argonv1.Machine) []*argonv1.Event {
-	if m.GetSpec().GetOnLoss() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil {
-		return nil
+// onLoss returns a machine with its failover policy applied, if its server was lost while it was
+// running. It does not modify m. The result must be committed only with a new assignment, because
+// the lost server would otherwise discard its frozen guest when it returns.
+func (p *Planner) onLoss(m *argonv1.Machine) (*argonv1.Machine, []*argonv1.Event) {
+	if m.GetSpec().GetOnLoss() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil || !p.interrupted(m) {
+		return m, nil
 	}
 	c := machines.LastCheckpoint(p.st, m.GetMeta().GetId())
 	if c == nil {
-		return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-resumed",
+		return m, []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-resumed",
 			"no checkpoint to resume from; booting instead")}
 	}
+	m = proto.CloneOf(m)
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), BootOnFailure: true}
 	m.Run.GenerationId = record.NextGeneration(c.GetMachine(), catalog.NewGeneration())
-	return []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-resumed-from",
+	return m, []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-resumed-from",
 		fmt.Sprintf("resuming from checkpoint %s taken at %s; later changes are lost",
 			c.GetMeta().GetName(), c.GetTaken().AsTime().UTC().Format("2006-01-02 15:04:05 MST")))}
 }
@@ -219,6 +221,17 @@ func (p *Planner) setStatus(m *argonv1.Machine, state argonv1.MachineState, reas
 		next.Since = old.GetSince()
 	}
 	m.Status = next
+}
+
+// setWaiting marks a machine as pending without changing its assignment. If the machine had a guest,
+// its status keeps the reported state, because its server may return and resume that guest.
+func (p *Planner) setWaiting(m *argonv1.Machine, reason string) {
+	var before *argonv1.ReportedState
+	if record.Interrupted(m) {
+		before = record.LastReport(m)
+	}
+	p.setStatus(m, argonv1.MachineState_MACHINE_STATE_PENDING, reason)
+	m.Status.BeforeLoss = before
 }
 
 func join(parts ...string) string {

@@ -36,6 +36,8 @@ type Action struct {
 
 	// subject is the record for which the action was planned.
 	subject catalog.Ref
+	// lostServers holds the servers that must still be lost when the action is committed.
+	lostServers lostServers
 }
 
 func leaseTime(st *catalog.State) time.Duration {
@@ -69,8 +71,18 @@ func (p *Planner) checkpointStateOlderThan(c *argonv1.Checkpoint, limit time.Dur
 }
 
 // lost reports whether a server's workloads must be taken over. This includes servers that have
-// been removed.
+// been removed. If the server is lost, the actions that are subsequently planned for the current
+// record are committed only while that remains true.
 func (p *Planner) lost(serverID string) bool {
+	if !p.appearsLost(serverID) {
+		return false
+	}
+	p.assumed.add(serverID, p.st.Servers.Get(serverID).GetMeta().GetRevision())
+	return true
+}
+
+// appearsLost is like lost, for decisions that are harmless if the server has just returned.
+func (p *Planner) appearsLost(serverID string) bool {
 	_, lost := p.seen.Lost[serverID]
 	return lost || p.st.Servers.Get(serverID) == nil
 }
@@ -117,7 +129,7 @@ func (p *Planner) server(s *argonv1.Server) {
 		p.act(Action{Why: message, EventOnly: true, Events: []*argonv1.Event{record.ServerEvent(s, severity, reason, message)}})
 	}
 	switch {
-	case p.lost(id) && !p.reportedLost[id]:
+	case p.appearsLost(id) && !p.reportedLost[id]:
 		emit("server-lost", "server "+p.name(id)+" is lost: its lease expired", argonv1.Severity_SEVERITY_ERROR)
 	case p.reportedLost[id] && placement.Alive(p.st, id):
 		emit("server-returned", "server "+p.name(id)+" is back", argonv1.Severity_SEVERITY_INFO)

@@ -35,6 +35,7 @@ type Planner struct {
 	seen    Observation
 	st      *catalog.State
 	actions []Action
+	assumed assumptions
 	// scrubbing is true while a volume is being scrubbed. Other volumes wait in scrubQueue.
 	scrubbing bool
 
@@ -64,7 +65,7 @@ func NewPlanner() *Planner {
 // previous plan. The seen argument must be an Observation of st.
 func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) []Action {
 	todo := p.queue.next(st, changes, now, seen)
-	p.now, p.seen, p.actions = now, seen, nil
+	p.now, p.seen, p.actions, p.assumed = now, seen, nil, assumptions{}
 	p.st = st.Clone()
 	if todo.reset {
 		p.scrubQueue.Clear()
@@ -105,10 +106,11 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 	}
 	for _, id := range ids {
 		if records.Has(id) {
-			p.subject = catalog.Ref{Kind: kind, ID: id}
+			p.subject, p.assumed.current = catalog.Ref{Kind: kind, ID: id}, nil
 			plan(records.Get(id))
 		}
 	}
+	p.assumed.current = nil
 }
 
 // Plan returns the actions for the whole catalog, independently of any earlier plan. The told
@@ -120,7 +122,7 @@ func Plan(st *catalog.State, now time.Time, seen Observation, told map[string]bo
 }
 
 func (p *Planner) act(a Action) {
-	a.subject = p.subject
+	a.subject, a.lostServers = p.subject, p.assumed.of(a)
 	p.actions = append(p.actions, a)
 }
 
@@ -133,7 +135,7 @@ func (p *Planner) at(t time.Time) { p.queue.addAt(p.subject, t) }
 // Done records that an action of the last plan was applied.
 func (p *Planner) Done(a Action) {
 	if a.subject.Kind == catalog.KindServer {
-		p.reportedLost[a.subject.ID] = p.lost(a.subject.ID)
+		p.reportedLost[a.subject.ID] = p.appearsLost(a.subject.ID)
 	}
 }
 

@@ -94,6 +94,9 @@ func PlanServerRemoval(st *catalog.State, txn *catalog.Txn, req *argonv1.RemoveS
 	others := st.Clone()
 	others.Servers.Delete(server.GetMeta().GetId())
 	txn.Delete(server).Put(proto.CloneOf(ops.OldestServer(others)))
+	if id := server.GetMeta().GetId(); !placement.Alive(st, id) {
+		txn.WhileLost(id, server.GetMeta().GetRevision())
+	}
 	return nil
 }
 

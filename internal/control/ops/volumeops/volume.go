@@ -491,6 +491,9 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		}
 		s.Parts.SetChangedBy(ctx, st, promoted.GetMeta())
 		txn.Put(promoted)
+		if id := v.GetAttachment().GetServerId(); id != "" && !placement.Alive(st, id) {
+			txn.WhileLost(id, st.Servers.Get(id).GetMeta().GetRevision())
+		}
 		return nil
 	})
 	if err != nil {
