@@ -110,7 +110,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		ServerID: id, Whole: s.candidate().HoldsWhole,
 		Follow: func(ctx context.Context, at *argonv1.Server) catalog.Stream { return m.peers.Follow(ctx, at) },
 	})
-	m.observer = controller.NewObserver(m.view, time.Now)
+	m.observer = controller.NewObserver(m.view, time.Now).With(controller.Liveness{Held: s.member.Lease.Held, Late: s.member.LateServers, Probe: s.member.Probe})
 	m.events = catalog.NewEventQueue(id, m.store.Events, s.Log)
 	m.closed = publish.NewClosed(func() string { return cmp.Or(m.view.State().Servers.Get(id).GetMeta().GetName(), id) }, m.events)
 	m.peers = peer.NewClients(func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) }, s.member.ClientTLS)

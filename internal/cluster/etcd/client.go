@@ -73,7 +73,7 @@ func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64
 		DialOptions: []grpc.DialOption{
 			grpc.WithConnectParams(grpc.ConnectParams{
 				// Reconnect quickly to a server that comes back.
-				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
+				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
 				MinConnectTimeout: pingTimeout,
 			}),
 			grpc.WithChainUnaryInterceptor(refusalObserver{creds}.observeUnary, withLeader), grpc.WithContextDialer(silence.dial),

@@ -43,12 +43,12 @@ func normalizeStopped(err error) error {
 	return err
 }
 
-// withLeader is an interceptor that directs reads and writes to an etcd member that has a leader. A
-// member that is cut off from the leader would otherwise hold requests until they time out. With
-// etcd's require-leader option, such a member rejects them without side effects, and the call is
-// retried on the next member, whose link may be intact.
+// withLeader is an interceptor that directs reads, writes and lease grants to an etcd member that
+// has a leader. A member that is cut off from the leader would otherwise hold requests until they
+// time out. With etcd's require-leader option, such a member rejects them without side effects, and
+// the call is retried on the next member, whose link may be intact.
 func withLeader(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && !strings.HasPrefix(method, confined.MethodPrefix) {
+	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && method != "/etcdserverpb.Lease/LeaseGrant" && !strings.HasPrefix(method, confined.MethodPrefix) {
 		return normalizeStopped(invoke(ctx, method, req, reply, cc, opts...))
 	}
 	ctx = clientv3.WithRequireLeader(ctx)

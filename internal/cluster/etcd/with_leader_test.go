@@ -23,6 +23,7 @@ func TestWithLeader(t *testing.T) {
 	}{
 		"first member has a leader": {"/etcdserverpb.KV/Txn", []error{nil}, nil, 1},
 		"third member has a leader": {"/etcdserverpb.KV/Range", []error{rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNoLeader, nil}, nil, 3},
+		"lease grant":               {"/etcdserverpb.Lease/LeaseGrant", []error{rpctypes.ErrGRPCNoLeader, nil}, nil, 2},
 		"no member has a leader":    {"/etcdserverpb.KV/Range", nil, rpctypes.ErrGRPCNoLeader, maxLeaderAttempts},
 		"outcome unknown":           {"/etcdserverpb.KV/Txn", []error{rpctypes.ErrGRPCTimeoutDueToLeaderFail}, rpctypes.ErrGRPCTimeoutDueToLeaderFail, 1},
 		"raft node stopped":         {"/etcdserverpb.KV/Range", []error{status.Error(codes.Unknown, "raft: stopped")}, rpctypes.ErrGRPCStopped, 1},

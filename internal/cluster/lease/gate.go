@@ -81,7 +81,7 @@ func (g *Gate) Run(ctx context.Context, view *catalog.View) error {
 			return nil
 		}
 		lease := g.current()
-		for view.Sync(ctx) != nil {
+		for timeout := firstSyncTimeout; syncWithin(ctx, view, timeout) != nil; timeout = min(2*timeout, maxSyncTimeout) {
 			select {
 			case <-time.After(100 * time.Millisecond):
 			case <-ctx.Done():
@@ -90,4 +90,18 @@ func (g *Gate) Run(ctx context.Context, view *catalog.View) error {
 		}
 		g.markSynced(lease, view.State().Revision)
 	}
+}
+
+// The first attempt to synchronize the view has a short timeout, because its request may have gone
+// to a voter that is still stalled while the others have quorum.
+const firstSyncTimeout, maxSyncTimeout = time.Second, time.Minute
+
+// syncWithin synchronizes the view with a timeout that is scaled to the size of the cluster.
+func syncWithin(ctx context.Context, view *catalog.View, timeout time.Duration) error {
+	if st := view.State(); st != nil {
+		timeout = catalog.ScaleTimeout(timeout, st.Servers.Len())
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return view.Sync(ctx)
 }

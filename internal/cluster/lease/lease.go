@@ -48,6 +48,7 @@ type leaseState struct {
 	id      clientv3.LeaseID // id is NoLease if there is no lease.
 	until   time.Duration    // until is the deadline on the boottime clock.
 	longest time.Duration    // longest is the longest TTL of any lease so far.
+	since   time.Duration    // since is when the lease was last acquired or renewed after a lapse.
 	changed chan struct{}
 }
 
@@ -69,6 +70,15 @@ func (l *leaseState) set(id clientv3.LeaseID, until time.Duration) {
 	if l.changed != nil {
 		close(l.changed)
 		l.changed = nil
+	}
+}
+
+// noteLapse records that a renewal arrives at the given time, which may be after the deadline.
+func (l *leaseState) noteLapse(now time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if now >= l.until {
+		l.since = now
 	}
 }
 
@@ -132,9 +142,10 @@ func (t leaseTimes) retry(servers int) time.Duration {
 
 // jitter returns a random extra retry delay that grows with the cluster size and the number of
 // failed attempts. A retry costs the voters ten times as much as a normal renewal, so without the
-// delay, thousands of retrying servers would starve each other.
+// delay, thousands of retrying servers would starve each other. The longest delay must stay well
+// below the controller's grace period, or a retrying server would lose its workloads.
 func jitter(servers, tries int) time.Duration {
-	return rand.N(1 + time.Duration(servers)*retrySpread*(1<<min(tries, 5)-1))
+	return rand.N(1 + time.Duration(servers)*retrySpread*(1<<min(tries, 4)-1))
 }
 
 // Keep holds this server's lease until ctx is done. After each renewal it calls onRenewed with the
@@ -334,6 +345,7 @@ func (k *leaseRenewer) replace(ctx context.Context, until time.Duration) (client
 // succeeded.
 func (k *leaseRenewer) recordRenewal(id clientv3.LeaseID, sent time.Duration) {
 	k.sent = sent
+	k.lease.noteLapse(k.boottime())
 	k.lease.set(id, k.until(sent))
 	k.onRenewed(k.until(sent))
 }
@@ -347,4 +359,15 @@ func (k *leaseRenewer) until(sent time.Duration) time.Duration {
 func (h *Holder) ID() clientv3.LeaseID {
 	id, _, _ := h.lease.get()
 	return id
+}
+
+// Held returns how long this server has held its lease without a lapse, or 0 if it does not hold it
+// now.
+func (h *Holder) Held() time.Duration {
+	h.lease.mu.Lock()
+	defer h.lease.mu.Unlock()
+	if now := h.Boottime(); now < h.lease.until {
+		return now - h.lease.since
+	}
+	return 0
 }

@@ -85,7 +85,7 @@ func TestJitter(t *testing.T) {
 	for _, c := range []struct {
 		servers, tries int
 		most           time.Duration
-	}{{5000, 0, 0}, {5000, 1, time.Second}, {5000, 3, 7 * time.Second}, {5000, 100, 31 * time.Second}, {5, 100, 31 * time.Millisecond}} {
+	}{{5000, 0, 0}, {5000, 1, time.Second}, {5000, 3, 7 * time.Second}, {5000, 100, 15 * time.Second}, {5, 100, 15 * time.Millisecond}} {
 		var longest time.Duration
 		for range 1000 {
 			longest = max(longest, jitter(c.servers, c.tries))

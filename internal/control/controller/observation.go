@@ -21,6 +21,9 @@ type Observation struct {
 
 	// servers and leases are keyed by server ID, and checkpoints by checkpoint ID.
 	servers, leases, checkpoints map[string]sighting
+	// absent holds the servers that have no lease, by ID.
+	absent map[string]absence
+	grace  grace
 }
 
 // sighting records when the current version of a record was first seen.
@@ -35,18 +38,25 @@ type sighting struct {
 // must come from a single monotonic clock, such as time.Now.
 //
 // A server is lost when its lease has expired. etcd expires a lease one full TTL after its last
-// renewal, so the server's supervisor has stopped its guests by then.
+// renewal, so the server's supervisor has frozen its guests by then.
 //
 // No server is declared lost while all existing leases are new, because that means that the whole
 // cluster has just recovered from a power failure or a loss of quorum. The missing servers then get
 // two lease periods to return before their machines are moved. A server that has just joined gets
-// the same grace period. A newly started observer treats every lease as new.
+// the same grace period. A newly started observer treats every lease as new. The other grace
+// periods are described in grace.go.
 func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
+	return o.observe(st, now, signals{})
+}
+
+// observe is like Observe, but also considers the signals that are not in the catalog.
+func (o Observation) observe(st *catalog.State, now time.Time, sig signals) Observation {
 	next := Observation{
 		Lost:        map[string]time.Time{},
 		servers:     make(map[string]sighting, st.Servers.Len()),
 		leases:      make(map[string]sighting, st.Leases.Len()),
 		checkpoints: map[string]sighting{},
+		absent:      map[string]absence{},
 	}
 	settled := false
 	for id, l := range st.Leases.All() {
@@ -55,7 +65,14 @@ func (o Observation) Observe(st *catalog.State, now time.Time) Observation {
 	}
 	for id := range st.Servers.All() {
 		next.servers[id] = updateSighting(o.servers, id, 0, now)
-		if placement.Alive(st, id) || !settled || isRecent(next.servers[id], st, now) {
+		if !placement.Alive(st, id) {
+			next.absent[id] = o.absenceOf(id, now)
+		}
+	}
+	next.grace = o.nextGrace(next, st, now, sig)
+	for id, a := range next.absent {
+		_, wasLost := o.Lost[id]
+		if !settled || isRecent(next.servers[id], st, now) || next.grace.covers(a, sig.answering[id] && !wasLost, GracePeriod(st), now) {
 			continue
 		}
 		next.Lost[id] = now
@@ -102,6 +119,9 @@ type Observer struct {
 	view *catalog.View
 	feed *catalog.Feed
 	now  func() time.Time
+	// liveness has only nil functions unless With was called.
+	liveness Liveness
+	probes   prober
 
 	mu   sync.Mutex
 	seen Observation
@@ -116,10 +136,21 @@ func NewObserver(view *catalog.View, now func() time.Time) *Observer {
 	return &Observer{view: view, feed: view.Feed(), now: now}
 }
 
+// With gives the Observer its sources of information outside the catalog. Call it before Run.
+func (o *Observer) With(l Liveness) *Observer {
+	o.liveness = l
+	return o
+}
+
 // Run observes the catalog until ctx is done, and returns ctx.Err(). A server that caches only its
 // own part of the catalog cannot become the leader, so it stops observing. It also discards its
 // observation, which could otherwise be long out of date when observing resumes.
 func (o *Observer) Run(ctx context.Context) error {
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	if o.liveness.Late != nil {
+		probing.Go(func() { o.probeLateServers(ctx) })
+	}
 	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
 	for {
@@ -185,7 +216,7 @@ func (o *Observer) refreshLocked() (*catalog.State, time.Time) {
 	st, changes := o.feed.Take()
 	now := o.now()
 	if st != nil && (o.seen.changedBy(st, changes) || now.Sub(o.at) >= observeInterval) {
-		o.seen, o.at = o.seen.Observe(st, now), now
+		o.seen, o.at = o.seen.observe(st, now, o.signals(st, now)), now
 	}
 	o.changes.Add(changes)
 	return st, now

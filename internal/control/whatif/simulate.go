@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/controller"
 )
 
 // MaxServers limits both the number of servers that one simulation can add and the number of
@@ -42,8 +43,8 @@ func Simulate(ctx context.Context, st *catalog.State, now time.Time, req *argonv
 	for i := range req.GetAdd() {
 		p.Add(like, fmt.Sprintf("new-%d", i+1))
 	}
-	// Lost replicas are replaced only after the grace period.
-	grace := record.ReplicaGrace(st.Cluster.GetSettings())
+	// Lost replicas are replaced only after both grace periods.
+	grace := controller.GracePeriod(st) + record.ReplicaGrace(st.Cluster.GetSettings())
 	p.settle(ctx, grace+time.Minute, 3*grace+time.Hour)
 	if err := ctx.Err(); err != nil {
 		return nil, err
