@@ -291,6 +291,7 @@ func (l *listener) forward(ctx context.Context, conn net.Conn) {
 		return
 	}
 	defer end()
+	tolerateOutages(conn, guest)
 	spliceUntil(ctx, conn, guest)
 }
 
@@ -380,6 +381,7 @@ func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 		return
 	}
 	defer func() { <-p.tunnelled }()
+	tolerateOutages(conn, guest)
 	if target.UDP {
 		splicePackets(ctx, &packetStream{Conn: conn}, guest)
 		return

@@ -282,9 +282,18 @@ func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hype
 		is.MTU = n.mtu(i)
 		return is, err
 	}
-	tap, err := n.fabric.Tap(i.GetNetworkId(), m.GetMeta().GetId(), i.GetMac())
+	tap, err := n.fabric.Tap(i.GetNetworkId(), n.guest(m), i.GetMac())
 	is := hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), MTU: n.mtu(i), Device: tap}
 	return is, err
+}
+
+// guest identifies the guest that this server creates for a machine.
+func (n *Reconciler) guest(m *argonv1.Machine) fabric.Guest {
+	g := fabric.Guest{ID: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Epoch: m.GetAssignment().GetEpoch()}
+	if m.GetAssignment().GetServerId() != n.serverID {
+		g.Epoch = m.GetAssignment().GetMigration().GetEpoch()
+	}
+	return g
 }
 
 // mtu returns the MTU to advertise on an interface, or 0 for a bridged network, whose hosts already
@@ -332,7 +341,7 @@ func (n *Reconciler) plugContainer(m *argonv1.Machine, i *argonv1.NetworkInterfa
 	if a, err := netip.ParseAddr(lan.GetGateway()); err == nil {
 		is.Gateways = append(is.Gateways, a)
 	}
-	is.End, err = n.fabric.Veth(i.GetNetworkId(), m.GetMeta().GetId(), i.GetMac())
+	is.End, err = n.fabric.Veth(i.GetNetworkId(), n.guest(m), i.GetMac())
 	is.Drop = func() { n.fabric.DeleteVeth(is.End) }
 	return is, err
 }

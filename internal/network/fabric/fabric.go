@@ -316,11 +316,19 @@ func (f *Fabric) lockHost() error {
 	return nil
 }
 
+// Guest identifies the guest that a device is created for.
+type Guest struct {
+	// ID and Name identify the machine.
+	ID, Name string
+	// Epoch is the epoch of the assignment or incoming migration that the guest belongs to.
+	Epoch uint64
+}
+
 // Tap creates the tap device of a machine's interface in a network, for its hypervisor. The device
 // disappears when the hypervisor exits. The caller must close the file.
-func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error) {
-	err = f.attach(networkID, func() error {
-		tap, err = openTap(layout.TapName(machineID, mac))
+func (f *Fabric) Tap(networkID string, g Guest, mac string) (tap *os.File, err error) {
+	err = f.attach(networkID, g, mac, func(name string) error {
+		tap, err = openTap(name)
 		return err
 	})
 	if err != nil && tap != nil {
@@ -332,10 +340,10 @@ func (f *Fabric) Tap(networkID, machineID, mac string) (tap *os.File, err error)
 // Veth creates the veth pair for an app instance's interface. It returns the name of the
 // container's end, which is still in the host's network namespace. The container takes over that
 // end, and the pair is deleted with the container.
-func (f *Fabric) Veth(networkID, instanceID, mac string) (end string, err error) {
-	end = layout.VethPeerName(instanceID, mac)
+func (f *Fabric) Veth(networkID string, g Guest, mac string) (end string, err error) {
+	end = layout.VethPeerName(g.ID, mac)
 	for deadline := time.Now().Add(vethCleanupTimeout); ; time.Sleep(vethCleanupTimeout / 100) {
-		err = f.attach(networkID, func() error { return createVeth(layout.TapName(instanceID, mac), end, mac) })
+		err = f.attach(networkID, g, mac, func(name string) error { return createVeth(name, end, mac) })
 		if !errors.Is(err, errVethInUse) || time.Now().After(deadline) {
 			return end, err
 		}
@@ -355,7 +363,7 @@ func (f *Fabric) DeleteVeth(end string) {
 }
 
 // attach calls open to create a device, and connects the device to a network.
-func (f *Fabric) attach(networkID string, open func() error) error {
+func (f *Fabric) attach(networkID string, g Guest, mac string, open func(name string) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	networks, _ := f.opts.Networks()
@@ -367,7 +375,12 @@ func (f *Fabric) attach(networkID string, open func() error) error {
 	if err := f.errs.forNetwork(networkID); err != nil {
 		return err
 	}
-	if err := open(); err != nil {
+	name := layout.TapName(g.ID, mac)
+	err := open(name)
+	if err == nil {
+		err = f.kernel.label(name, g)
+	}
+	if err != nil {
 		return fmt.Errorf("create the guest's network device in network %s: %w", networks[i].Name, err)
 	}
 	// Attach the new device.

@@ -9,6 +9,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -31,6 +33,34 @@ const announcements = 3
 type tapAddress struct {
 	device int
 	ip     netip.Addr
+}
+
+// epochLabel precedes the guest's epoch in the alias of the guest's device.
+const epochLabel = ", epoch "
+
+// label records a device's guest in the device's alias, which outlives the daemon.
+func (k *kernel) label(device string, g Guest) error {
+	l, err := k.handle.LinkByName(device)
+	if err != nil {
+		return err
+	}
+	return k.handle.LinkSetAlias(l, "machine "+g.Name+epochLabel+strconv.FormatUint(g.Epoch, 10))
+}
+
+// guestDevice returns the device that may have a floating IP, or nil if the guest of the current
+// assignment has not been created yet. A guest is created only after its volumes are sealed, and
+// until then the machine's previous server may still answer for the address. A leftover device of
+// another epoch, such as the target of an aborted migration, therefore does not count. Devices that
+// an earlier version created have no epoch.
+func guestDevice(taps map[string]netlink.Link, a layout.FloatingIP) netlink.Link {
+	tap := taps[a.Tap]
+	if tap == nil {
+		return nil
+	}
+	if _, epoch, labeled := strings.Cut(tap.Attrs().Alias, epochLabel); labeled && epoch != strconv.FormatUint(a.Epoch, 10) {
+		return nil
+	}
+	return tap
 }
 
 // ReleaseStaleIPs immediately stops answering ARP and NDP requests for the floating IPs that are no
@@ -105,7 +135,7 @@ func (k *kernel) removeStaleIPs(networks []layout.Network) (taps map[string]netl
 		}
 	}
 	for _, a := range layout.ActiveFloatingIPs(networks) {
-		if tap := taps[a.Tap]; tap != nil {
+		if tap := guestDevice(taps, a); tap != nil {
 			wanted[tapAddress{tap.Attrs().Index, a.IP}], here[a.IP] = true, a.Bridge
 		}
 	}
@@ -137,7 +167,7 @@ func (k *kernel) removeStaleIPs(networks []layout.Network) (taps map[string]netl
 func (k *kernel) addFloatingIPs(taps map[string]netlink.Link, has map[tapAddress]bool, networks []layout.Network) error {
 	var failed []error
 	for _, a := range layout.ActiveFloatingIPs(networks) {
-		tap := taps[a.Tap]
+		tap := guestDevice(taps, a)
 		if tap == nil || has[tapAddress{tap.Attrs().Index, a.IP}] {
 			continue
 		}

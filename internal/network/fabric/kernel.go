@@ -286,7 +286,7 @@ func (k *kernel) attachTaps(links map[string]netlink.Link, bridge netlink.Link, 
 		if tap.Attrs().MasterIndex == bridge.Attrs().Index {
 			continue
 		}
-		err := errors.Join(k.handle.LinkSetAlias(tap, "machine "+m.Machine), k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
+		err := errors.Join(k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
 		if err == nil {
 			err = errors.Join(k.handle.LinkSetMaster(tap, bridge), set(tap), k.handle.LinkSetUp(tap))
 		}

@@ -190,22 +190,29 @@ func (s fenceSets) addFloatingIPRules(c *nftables.Conn, list []layout.FloatingIP
 	drop6 := func(at uint32) exprs {
 		return join(addressInSet(ours6, at, net.IPv6len), not(addressInSet(s.v6, at, net.IPv6len)), drop)
 	}
-	for _, way := range []struct {
-		name          string
-		hook          *nftables.ChainHook
-		arp, ip4, ip6 uint32 // offsets of the address
-		discovery     byte   // the NDP message type that refers to it
-	}{
-		{"to_addresses", nftables.ChainHookInput, 24, ipv4.destination, ipv6.destination, neighbourSolicitation},
-		{"from_addresses", nftables.ChainHookOutput, 14, ipv4.source, ipv6.source, neighbourAdvertisement},
-	} {
-		s.chain(c, way.name, way.hook).add(
-			join(not(s.leaseExpired()), accept),
-			join(etherType(unix.ETH_P_ARP), drop4(way.arp)),
-			join(etherType(ip4), drop4(way.ip4)),
-			join(etherType(ip6), drop6(way.ip6)),
-			join(etherType(ip6), protocol(icmp6), icmp6Type(way.discovery), ndpTargetIn(ours6), not(ndpTargetIn(s.v6)), drop),
-		)
+	dropNDP := func(kind byte) exprs {
+		return join(etherType(ip6), protocol(icmp6), icmp6Type(kind), ndpTargetIn(ours6), not(ndpTargetIn(s.v6)), drop)
 	}
+	const arpSender, arpTarget = 14, 24
+	leased := join(not(s.leaseExpired()), accept)
+	forHost := exprs{&expr.Meta{Key: expr.MetaKeyPKTTYPE, Register: 1}, equals([]byte{unix.PACKET_HOST})}
+	// With br_netfilter, NAT has already rewritten the destination when the input hook runs.
+	s.chain(c, "to_addresses", nftables.ChainHookPrerouting).add(
+		join(not(forHost), accept), leased,
+		join(etherType(ip4), drop4(ipv4.destination)),
+		join(etherType(ip6), drop6(ipv6.destination)),
+	)
+	s.chain(c, "address_queries", nftables.ChainHookInput).add(
+		join(etherType(ip4), accept), leased,
+		join(etherType(unix.ETH_P_ARP), drop4(arpTarget)),
+		dropNDP(neighbourSolicitation),
+	)
+	s.chain(c, "from_addresses", nftables.ChainHookOutput).add(
+		leased,
+		join(etherType(unix.ETH_P_ARP), drop4(arpSender)),
+		join(etherType(ip4), drop4(ipv4.source)),
+		join(etherType(ip6), drop6(ipv6.source)),
+		dropNDP(neighbourAdvertisement),
+	)
 	return nil
 }

@@ -47,7 +47,7 @@ func networkFields(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta:       &argonv1.Meta{Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
 		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks(), BootUrl: m.GetSpec().GetBootUrl(), Limits: &argonv1.Limits{NetworkBytesPerSecond: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}},
-		Assignment: &argonv1.Assignment{ServerId: a.GetServerId(), Migration: &argonv1.Migration{Id: a.GetMigration().GetId(), ToServerId: a.GetMigration().GetToServerId()}},
+		Assignment: &argonv1.Assignment{ServerId: a.GetServerId(), Epoch: a.GetEpoch(), Migration: &argonv1.Migration{Id: a.GetMigration().GetId(), ToServerId: a.GetMigration().GetToServerId()}},
 	}
 }
 

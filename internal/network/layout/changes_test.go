@@ -28,6 +28,7 @@ func TestChangedBy(t *testing.T) {
 	}{
 		{"status change", far, with(far, func(m *argonv1.Machine) { m.Status, m.Meta.Revision = &argonv1.MachineStatus{Reason: "x"}, 2 }), false},
 		{"migration", far, machine("shop", "c"), true},
+		{"new epoch", far, with(far, func(m *argonv1.Machine) { m.Assignment.Epoch++ }), true},
 		{"creation", nil, far, true},
 		{"deletion", far, nil, true},
 		{"move to another network", far, machine("lab", "b"), true},

@@ -20,6 +20,9 @@ type FloatingIP struct {
 	Machine string
 	To      netip.Addr
 	Tap     string
+	// Epoch is the epoch of the machine's assignment. Only the guest of that epoch may have the
+	// address.
+	Epoch uint64
 	// Router is the BGP peer to which the address is announced. Its IP is zero if there is none.
 	Router Router
 	// Ports lists the forwarded ports. Empty means all ports.
@@ -58,7 +61,7 @@ func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 				}
 				one := FloatingIP{
 					Name: a.GetMeta().GetName(), IP: ip, Bridge: bridge, Machine: m.GetMeta().GetId(), To: own, Tap: TapName(m.GetMeta().GetId(), i.GetMac()),
-					Incoming: comes, OutgoingMigration: leaves,
+					Incoming: comes, OutgoingMigration: leaves, Epoch: m.GetAssignment().GetEpoch(),
 					Router: routerOf(st.Networks.Get(a.GetSpec().GetNetworkId())),
 				}
 				for _, p := range a.GetSpec().GetTo().GetPorts() {

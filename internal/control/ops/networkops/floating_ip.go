@@ -1,6 +1,7 @@
 package networkops
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -14,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
 // This file implements floating IPs: addresses in bridged networks that are forwarded to machines.
@@ -268,6 +270,11 @@ func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloating
 		if err != nil {
 			return nil, err
 		}
+		if m.GetMeta().GetId() != old.GetSpec().GetTo().GetMachineId() {
+			if err := checkReleasable(st, old); err != nil {
+				return nil, err
+			}
+		}
 		p.SetChangedBy(ctx, st, a.GetMeta())
 		txn.Put(a).Put(m)
 		return a, nil
@@ -278,6 +285,20 @@ func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloating
 	return &argonv1.SetFloatingIPResponse{FloatingIp: view}, nil
 }
 
+// checkReleasable rejects taking a floating IP from a machine that is assigned to a lost server. That
+// server cannot learn of the change, and answers for the address as long as it runs the machine.
+func checkReleasable(st *catalog.State, a *argonv1.FloatingIP) error {
+	m := st.Machines.Get(a.GetSpec().GetTo().GetMachineId())
+	id := m.GetAssignment().GetServerId()
+	if !st.Servers.Has(id) || placement.Alive(st, id) {
+		return nil
+	}
+	server := ops.ServerName(st, id)
+	return ops.Errorf(ops.ReasonServerDown, "%s: server %s is lost, and may still answer for the address until machine %s has failed over",
+		ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}, server, m.GetMeta().GetName()).
+		Suggest(ops.Remedy(ops.ActionConfirmOff, "server", server))
+}
+
 // RemoveFloatingIP deletes a floating IP. The server that was accepting traffic for the address
 // then stops doing so.
 func (s FloatingIPs) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFloatingIPRequest) (*argonv1.RemoveFloatingIPResponse, error) {
@@ -286,7 +307,7 @@ func (s FloatingIPs) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFl
 		if !ok {
 			return ops.NotFound("floating-ip", req.GetName())
 		}
-		if err := ops.CheckRevision("floating-ip", a.GetMeta(), req); err != nil {
+		if err := cmp.Or(ops.CheckRevision("floating-ip", a.GetMeta(), req), checkReleasable(st, a)); err != nil {
 			return err
 		}
 		txn.Delete(a)

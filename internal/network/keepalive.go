@@ -1,0 +1,40 @@
+package network
+
+import (
+	"net"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/host/cork"
+	"github.com/argon-cluster/argon/internal/host/nonblock"
+)
+
+// forwardKeepAlive lets an idle forwarded connection survive 15 minutes without a response, which
+// is about as long as Linux retransmits data. Go's default closes the connection after 150 seconds,
+// but a fenced guest or a partitioned server may return later than that.
+var forwardKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 15 * time.Second, Count: 60}
+
+// tolerateOutages applies forwardKeepAlive to the TCP sockets beneath the connections.
+func tolerateOutages(conns ...net.Conn) {
+	for _, conn := range conns {
+		if tcp := tcpSocket(conn); tcp != nil {
+			_ = tcp.SetKeepAliveConfig(forwardKeepAlive) // fails only if the connection is closed
+		}
+	}
+}
+
+// tcpSocket returns the TCP socket beneath a connection, or nil if there is none.
+func tcpSocket(conn net.Conn) *net.TCPConn {
+	switch c := conn.(type) {
+	case *net.TCPConn:
+		return c
+	case *limitedConn:
+		return tcpSocket(c.Conn)
+	case *cork.Conn:
+		return tcpSocket(c.Conn)
+	case *nonblock.Conn:
+		return tcpSocket(c.Conn)
+	case interface{ NetConn() net.Conn }: // TLS
+		return tcpSocket(c.NetConn())
+	}
+	return nil
+}
