@@ -83,6 +83,31 @@ func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
 	}
 }
 
+// A recovery ends a pause of high availability and releases the unfenced workloads of other servers.
+func TestRecoverReleasesUnfencedWorkloads(t *testing.T) {
+	t.Parallel()
+	a := newTestCluster(t).first()
+	store := a.member.Store()
+	other := &argonv1.Server{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "other"}, Address: "192.0.2.9", Unfenced: true}
+	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "db"}, Assignment: &argonv1.Assignment{ServerId: other.GetMeta().GetId(), Unfenced: true}}
+	_, err := store.ChangeCluster(t.Context(), func(c *argonv1.Cluster) { c.HaPaused = c.GetCreated() })
+	if err := errors.Join(err, store.Txn().Create(other).Create(m).Commit(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	a.down()
+	a.recover("")
+	store = a.member.Store()
+	c, errC := store.Cluster(t.Context())
+	other, errS := store.Servers.ByName(t.Context(), "other")
+	m, errM := store.Machines.ByName(t.Context(), "db")
+	if err := errors.Join(errC, errS, errM); err != nil {
+		t.Fatal(err)
+	}
+	if c.GetHaPaused() != nil || other.GetUnfenced() || m.GetAssignment().GetUnfenced() || m.GetAssignment().GetServerId() != "" {
+		t.Errorf("paused = %v, server unfenced = %v, assignment = %v", c.GetHaPaused(), other.GetUnfenced(), m.GetAssignment())
+	}
+}
+
 // TestRecoverFromOwnEtcd loses two of three voters and recovers the third from its own data. The
 // other two are rejected when they return, although they form a quorum of the old cluster, until
 // they rejoin.

@@ -169,7 +169,7 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	guestReport(c, other) // wait for boot
 	countEvents := func(what string) int { return strings.Count(c.Argon(other, "events", "--limit", "1000"), what) }
 	taken, resumed := countEvents("checkpoint-taken"), countEvents("machine-resumed-from")
-	c.Argon(other, "machine", "set", machine, "--on-loss", "resume", "--checkpoint-interval", "10s", "--keep", "2")
+	c.Argon(other, "machine", "set", machine, "--on-failure", "resume", "--checkpoint-interval", "10s", "--keep", "2")
 	var last *argonv1.CheckpointView
 	c.Eventually("three checkpoints were taken, and two are kept", func() bool {
 		res, err := client.Call(t.Context(), c.API(other).Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{Machine: machine})

@@ -430,6 +430,12 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "pids limit", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Number(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
 	}},
+	{Name: "on failure", Value: func(v *argonv1.AppView) output.Cell {
+		if policy := v.GetApp().GetSpec().GetTemplate().GetOnLoss(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
+			return output.Plain(record.FormatEnum(policy))
+		}
+		return output.Plain("")
+	}},
 	{Name: "on update failure", Value: func(v *argonv1.AppView) output.Cell {
 		if action := v.GetApp().GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(action))

@@ -196,7 +196,7 @@ type appFlags struct {
 	taskTimeout                   time.Duration
 	healthInterval, stopTimeout   time.Duration
 	updateDeadline                time.Duration
-	onUpdateFailure               string
+	onFailure, onUpdateFailure    string
 }
 
 func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
@@ -232,6 +232,8 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.BoolVar(&p.pin, "pin", false, "exclude the app's instances from automatic rebalancing")
 	f.BoolVar(&p.mayMove, "may-move", false, "allow rebalancing to restart instances on other servers, even if the cluster's --balance mode does not move workloads")
 	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "scheduling priority when capacity is short: low, ordinary, high or highest")
+	f.StringVar(&p.onFailure, "on-failure", "", "failover `POLICY` when an instance's server is lost: restart, stay on that server, or auto (default: auto, which stays with a local volume and otherwise restarts)")
+	completion.Words(cmd, "on-failure", "auto", "restart", "stay")
 	f.StringVar(&p.health, "health", "", "health check `PROBE` for each instance: http:PORT/PATH, tcp:PORT or run:COMMAND")
 	f.DurationVar(&p.healthInterval, "health-interval", 0, "interval between health checks (default 5s)")
 	f.DurationVar(&p.stopTimeout, "stop-timeout", 0, "time for an instance to exit before it is killed (default 10s)")
@@ -316,6 +318,11 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	if given("priority") {
 		if of.Priority, err = workload.ParsePriority(p.priority); err != nil {
 			return command.Usagef(cmd, "--priority %s: %v", p.priority, err)
+		}
+	}
+	if given("on-failure") {
+		if of.OnLoss, err = cliflag.ParseEnum[argonv1.FailoverPolicy](strings.TrimSuffix(p.onFailure, "auto"), "restart, stay or auto"); err != nil {
+			return command.Usagef(cmd, "--on-failure %s: %v", p.onFailure, err)
 		}
 	}
 	if given("on-update-failure") {

@@ -278,6 +278,12 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 
 var clusterFields = []output.Column[*argonv1.Cluster]{
 	{Name: "cluster", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(c.GetName()) }},
+	{Name: "high availability", Value: func(c *argonv1.Cluster) output.Cell {
+		if since := c.GetHaPaused(); since != nil {
+			return output.Cell{Text: "paused since " + output.Time(since), Color: output.Yellow}
+		}
+		return output.Plain("active")
+	}},
 	{Name: "lease", Value: func(c *argonv1.Cluster) output.Cell { return duration(c.GetSettings().GetLease(), record.DefaultLease) }},
 	{Name: "replica grace", Value: func(c *argonv1.Cluster) output.Cell {
 		return duration(c.GetSettings().GetReplicaGrace(), record.DefaultReplicaGrace)

@@ -3,8 +3,10 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -79,7 +81,7 @@ func (h haChange) command(sess *session.Session, short, long string) *cobra.Comm
 			return fmt.Errorf("%s high availability: %w", h.verb, err)
 		}
 		if down := status.GetDownServers(); len(down) > 0 {
-			sess.Warn([]string{fmt.Sprintf(h.down, describe.Names("server", down))})
+			sess.Warn([]string{fmt.Sprintf(h.down, serverList(down))})
 		}
 		switch {
 		case *f != output.Table:
@@ -95,7 +97,11 @@ func (h haChange) command(sess *session.Session, short, long string) *cobra.Comm
 }
 
 func (h haChange) progress(status *argonv1.HaStatus) string {
-	return fmt.Sprintf("waiting for %s to %s", describe.Names("server", status.GetPendingServers()), h.pending)
+	return fmt.Sprintf("waiting for %s to %s", serverList(status.GetPendingServers()), h.pending)
+}
+
+func serverList(names []string) string {
+	return english.PluralWord(len(names), "server", "") + " " + strings.Join(names, ", ")
 }
 
 // await waits until every live server has applied the change.
@@ -111,7 +117,7 @@ func (h haChange) await(ctx context.Context, sess *session.Session, c *client.Cl
 		if len(status.GetPendingServers()) == 0 {
 			return status, nil
 		}
-		p.Set(h.progress(status))
+		p.Set(fmt.Sprintf("%d remaining: %s", len(status.GetPendingServers()), describe.Names("server", status.GetPendingServers())))
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()

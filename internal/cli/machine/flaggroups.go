@@ -13,7 +13,7 @@ var flagGroups = []command.FlagGroup{
 	{Title: "Boot and firmware", Flags: []string{"boot", "boot-from", "boot-url", "firmware", "secure-boot", "tpm"}},
 	{Title: "Virtual hardware", Flags: []string{"hardware", "chipset", "disk-bus", "iothreads", "nic", "screen", "pointer", "keyboard", "clock"}},
 	{Title: "Resource limits", Flags: []string{"cpu-cap", "cpu-weight", "disk-iops", "disk-rate", "network-rate"}},
-	{Title: "Placement and failover", Flags: []string{"on", "affinity", "anti-affinity", "priority", "pin", "may-move", "on-loss"}},
+	{Title: "Placement and failover", Flags: []string{"on", "affinity", "anti-affinity", "priority", "pin", "may-move", "on-failure"}},
 	{Title: "Checkpoints", Flags: []string{"checkpoint-interval", "keep"}},
 	{Title: "Lifecycle and labels", Flags: []string{"stopped", "stop-timeout", "deletion-protection", "label"}},
 }

@@ -175,7 +175,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "limits not applied", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(v.GetMachine().GetStatus().GetLimitsDetail())
 	}},
-	{Name: "on loss", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "on failure", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetOnLoss()))
 	}},
 	{Name: "checkpoints", Value: func(v *argonv1.MachineView) output.Cell {

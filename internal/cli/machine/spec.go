@@ -28,7 +28,7 @@ type specFlags struct {
 	weight                 uint32
 	iops                   uint64
 	diskRate, networkRate  cliflag.ByteSize
-	onLoss                 string
+	onFailure              string
 	checkpointInterval     time.Duration
 	kept                   uint32
 	pin, mayMove           bool
@@ -45,7 +45,7 @@ type specFlags struct {
 func defaultSpec() specFlags {
 	return specFlags{
 		cpus: 1, networks: 1, memory: cliflag.MemorySize(512 << 20), acceleration: "auto", firmware: "bios",
-		stopTimeout: time.Minute, onLoss: "restart", kept: 6, priority: workload.DefaultPriority,
+		stopTimeout: time.Minute, kept: 6, priority: workload.DefaultPriority,
 	}
 }
 
@@ -63,7 +63,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.Uint64Var(&s.iops, "disk-iops", 0, "IOPS limit for all disks combined; 0 means no limit")
 	f.Var(&s.diskRate, "disk-rate", "throughput limit for all disks combined, in bytes per second, such as 50MiB; 0 means no limit")
 	f.Var(&s.networkRate, "network-rate", "bandwidth limit in bytes per second for each direction; applies to each NIC, and to all published ports combined; 0 means no limit")
-	f.StringVar(&s.onLoss, "on-loss", s.onLoss, "failover `POLICY` when the machine's server is lost: restart, or resume from the last checkpoint")
+	f.StringVar(&s.onFailure, "on-failure", "", "failover `POLICY` when the machine's server is lost: restart, resume from the last checkpoint, or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
 	f.DurationVar(&s.checkpointInterval, "checkpoint-interval", s.checkpointInterval, "interval between automatic checkpoints; 0 disables them")
 	f.Uint32Var(&s.kept, "keep", s.kept, "number of automatic checkpoints to keep")
 	f.BoolVar(&s.pin, "pin", false, "exclude this machine from automatic rebalancing")
@@ -80,7 +80,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
 	completion.Words(cmd, "firmware", "bios", "uefi")
 	completion.Words(cmd, "acceleration", "auto", "kvm", "tcg")
-	completion.Words(cmd, "on-loss", "restart", "resume")
+	completion.Words(cmd, "on-failure", "restart", "resume", "stay")
 }
 
 // specField maps a flag to the field mask path of the spec field that it sets.
@@ -121,8 +121,8 @@ func (s *specFlags) fields() []specField {
 		{"disk-iops", "limits.disk_iops", put(func(m *argonv1.MachineSpec) { m.Limits.DiskIops = s.iops })},
 		{"disk-rate", "limits.disk_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.DiskBytesPerSecond = uint64(s.diskRate) })},
 		{"network-rate", "limits.network_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.NetworkBytesPerSecond = uint64(s.networkRate) })},
-		{"on-loss", "on_loss", func(m *argonv1.MachineSpec) (err error) {
-			m.OnLoss, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onLoss, "restart or resume")
+		{"on-failure", "on_loss", func(m *argonv1.MachineSpec) (err error) {
+			m.OnLoss, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onFailure, "restart, resume or stay")
 			return err
 		}},
 		{"checkpoint-interval", "checkpoint_interval", func(m *argonv1.MachineSpec) (err error) {

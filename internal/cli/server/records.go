@@ -77,7 +77,8 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Short: "Remove servers from the cluster",
 		Long: `Removes servers from the cluster. A live server that has machines or replicas
 must be drained first. A lost server is removed only if no data is lost with it;
---force lists what would be lost and removes the server anyway.
+--force lists what would be lost and removes the server anyway. Power the server
+off first: all of its workloads then fail over, even those exempt from fencing.
 
 --force also removes a running server without the vote role, such as a
 compromised server. Its certificate is revoked at once, and the command waits

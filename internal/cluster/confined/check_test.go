@@ -280,3 +280,34 @@ func TestMachineTakesOverConfinedMaintenance(t *testing.T) {
 		}
 	}
 }
+
+// A confined server can always clear its own unfenced flags, but sets them only if an operator has
+// asked for that.
+func TestUnfencedFlags(t *testing.T) {
+	for _, tt := range []struct {
+		owner               string
+		asked, set, allowed bool
+	}{
+		{owner: "me", asked: true, set: true, allowed: true},
+		{owner: "me", asked: true, allowed: true},
+		{owner: "me", allowed: true},
+		{owner: "me", set: true},
+		{owner: "other", asked: true, set: true},
+		{owner: "other"},
+	} {
+		st := fixture()
+		m := st.Machines.Get("m-" + tt.owner)
+		st.Servers.Get(tt.owner).Unfenced, m.Assignment.Unfenced = !tt.set, !tt.set
+		if tt.asked {
+			st.Cluster, m.Spec.OnLoss = &argonv1.Cluster{HaPaused: timestamppb.Now()}, argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
+		}
+		for _, r := range []named{
+			edit(&st.Servers, tt.owner, func(s *server) { s.Unfenced = tt.set }),
+			edit(&st.Machines, "m-"+tt.owner, func(m *machine) { m.Assignment.Unfenced = tt.set }),
+		} {
+			if _, err := checkUpdate(st, "me", []named{r}); (err == nil) != tt.allowed {
+				t.Errorf("%+v, record %s: got %v", tt, r.GetMeta().GetId(), err)
+			}
+		}
+	}
+}

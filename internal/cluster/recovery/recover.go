@@ -283,6 +283,7 @@ func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.
 		c.SuccessionCertificatesPem = append(c.GetSuccessionCertificatesPem(), string(pki.EncodeCertificate(succession)))
 	}
 	c.FormerCaCertificatesPem = append(c.GetFormerCaCertificatesPem(), record.CAs(c)...)
+	c.HaPaused = nil   // A pause would keep the workloads of the lost servers down.
 	c.CaRotation = nil // The recovery replaces the CA anyway.
 	c.CaCertificatePem = string(pki.EncodeCertificate(ca.Cert))
 	return c, ca, staged.SaveSuccessions(c)
@@ -323,6 +324,9 @@ func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *a
 	if err := r.advanceGenerations(ctx, store); err != nil {
 		return err
 	}
+	if err := r.releaseUnfenced(ctx, store, own.GetMeta().GetId()); err != nil {
+		return err
+	}
 	if _, err := e.Client.Delete(ctx, lease.LeaderKey); err != nil {
 		return fmt.Errorf("delete old leader key: %w", err)
 	}
@@ -344,6 +348,13 @@ func (r *Recovery) Losses() []string {
 	}
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
 		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: it still counts as in sync, and may overwrite newer replicas. "+`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
+	}
+	ownID := ""
+	if r.id != nil {
+		ownID = r.id.ServerID
+	}
+	if len(r.unfencedWorkloads(ownID)) > 0 {
+		lines = append(lines, "data of workloads that run twice: some workloads are exempt from fencing, so stop or power off all other servers first")
 	}
 	if r.id == nil {
 		return append(lines, "data that exists only on servers that do not return")

@@ -225,6 +225,9 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 			fewer = append(fewer, v.GetMeta().GetName())
 		}
 	}
+	if names := MayStillRun(st, s); len(names) > 0 {
+		costs = append(costs, "can run twice unless the server is powered off: "+describe.Names("workload", names))
+	}
 	if len(lost) > 0 {
 		costs = append(costs, "permanently lost, because no other replica is in sync: "+describe.Names("volume", lost))
 	}

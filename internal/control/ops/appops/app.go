@@ -291,6 +291,9 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 				kept = append(kept, cmp.Or(st.Volumes.Get(v).GetMeta().GetName(), v))
 			}
 		}
+		if err := checkInstancesStoppable(st, id, "remove app "+req.GetName()); err != nil {
+			return err
+		}
 		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			return nil // removal is already in progress; wait for it
 		}
@@ -313,7 +316,12 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 	if err != nil {
 		return nil, err
 	}
-	if _, err = s.Parts.Await(ctx, func(st *catalog.State) bool { return st.Apps.Get(id) == nil }); err != nil {
+	var held error
+	_, err = s.Parts.Await(ctx, func(st *catalog.State) bool {
+		held = checkInstancesStoppable(st, id, "finish removing app "+req.GetName())
+		return held != nil || st.Apps.Get(id) == nil
+	})
+	if err := cmp.Or(err, held); err != nil {
 		return nil, err
 	}
 	if err := s.Parts.Instances.ForgetApp(ctx, id); err != nil { // leftover keys are harmless
@@ -324,6 +332,16 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 		return nil, err
 	}
 	return &argonv1.RemoveAppResponse{KeptVolumes: slices.Compact(kept)}, nil
+}
+
+// checkInstancesStoppable applies ops.CheckStoppable to all instances of an app.
+func checkInstancesStoppable(st *catalog.State, appID, action string) error {
+	for m := range st.InstancesOf(appID) {
+		if err := ops.CheckStoppable(st, m, action); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {

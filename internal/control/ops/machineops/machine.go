@@ -123,6 +123,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := cmp.Or(setDrive(p, st, txn, m, cd, req.GetCd(), false), setDrive(p, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
 		return nil, nil, err
 	}
+	m.Spec.OnLoss = cmp.Or(m.GetSpec().GetOnLoss(), defaultFailoverPolicy(st, m, req))
 	if m.Run.StartOn, err = targetServer(st, req.GetOn()); err != nil {
 		return nil, nil, err
 	}
@@ -138,6 +139,15 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	}
 	txn.Create(m)
 	return m, disk, nil
+}
+
+// defaultFailoverPolicy returns the failover policy of a new machine whose request specifies none.
+func defaultFailoverPolicy(st *catalog.State, m *argonv1.Machine, req *argonv1.CreateMachineRequest) argonv1.FailoverPolicy {
+	createsLocal := func(v *argonv1.AppVolume) bool { return v.GetLocal() && catalog.Named(&st.Volumes, v.GetName()) == nil }
+	if machines.HasLocalVolume(st, m) || slices.ContainsFunc(req.GetVolumes(), createsLocal) {
+		return argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
+	}
+	return argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART
 }
 
 // claimVolume claims the named volume for a new machine and returns its ID. If the owns flag is
@@ -241,6 +251,9 @@ func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineReque
 		if memory && !req.GetForce() {
 			return ops.Errorf(ops.ReasonWouldLoseData, "%s is suspended, and its memory would be lost: resume it first, or stop it with --force", ops.Resource{Kind: "machine", Name: req.GetName()})
 		}
+		if err := ops.CheckStoppable(st, m, "stop machine "+req.GetName()); err != nil {
+			return err
+		}
 		m.Run.Resume = nil
 		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
@@ -317,7 +330,7 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 		if err := ops.CheckRevision("machine", m.GetMeta(), req); err != nil {
 			return err
 		}
-		if err := cmp.Or(ops.CheckUnprotected("machine", m.GetMeta()), checkRemovable(m, req.GetForce())); err != nil {
+		if err := cmp.Or(ops.CheckUnprotected("machine", m.GetMeta()), ops.CheckStoppable(st, m, "remove machine "+req.GetName()), checkRemovable(m, req.GetForce())); err != nil {
 			return err
 		}
 		if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "machine", Name: req.GetName()}, slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
@@ -346,7 +359,11 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 	if err != nil {
 		return nil, err
 	}
+	var held error
 	_, err = s.Parts.Await(ctx, func(st *catalog.State) bool {
+		if held = ops.CheckStoppable(st, st.Machines.Get(machineID), "finish removing machine "+req.GetName()); held != nil {
+			return true
+		}
 		for _, id := range volumeIDs {
 			if !volumeops.IsRemoved(st, id) {
 				return false
@@ -354,7 +371,7 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 		}
 		return st.Machines.Get(machineID) == nil
 	})
-	if err != nil {
+	if err := cmp.Or(err, held); err != nil {
 		return nil, err
 	}
 	return &argonv1.RemoveMachineResponse{KeptVolumes: kept}, nil

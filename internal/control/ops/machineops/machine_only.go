@@ -46,7 +46,7 @@ func RejectMachineSettings(_ *catalog.State, g *argonv1.App) error {
 		}
 	}
 	if spec.GetOnLoss() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME {
-		return ops.Invalidf("%s: a container cannot resume from a checkpoint: remove onLoss", is)
+		return ops.Invalidf("%s: a container cannot resume from a checkpoint: use the failover policy restart or stay", is)
 	}
 	return nil
 }

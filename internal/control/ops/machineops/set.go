@@ -148,6 +148,9 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if !changesDisks(req) && !nics && !stopped && !drives {
 		return nil
 	}
+	if err := ops.CheckFenced(st, old, "change the devices of machine "+name); err != nil {
+		return err
+	}
 	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: the app's volume mounts cannot be changed after creation: create another machine with the same volumes", ops.Resource{Kind: "machine", Name: name})
 	}

@@ -41,7 +41,7 @@ func specOf(req *argonv1.CreateMachineRequest) *argonv1.MachineSpec {
 	return req.Spec
 }
 
-// CompleteSpec fills in the defaults for a new machine.
+// CompleteSpec fills in the defaults for a new machine that do not depend on the catalog.
 func CompleteSpec(s *argonv1.MachineSpec) {
 	s.Cpus = cmp.Or(s.GetCpus(), 1)
 	s.MemoryBytes = cmp.Or(s.GetMemoryBytes(), 512*ops.MiB)
@@ -49,7 +49,6 @@ func CompleteSpec(s *argonv1.MachineSpec) {
 		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
 	}
 	s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
-	s.OnLoss = cmp.Or(s.GetOnLoss(), argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART)
 	s.CheckpointsKept = cmp.Or(s.GetCheckpointsKept(), 6)
 	if proto.Equal(s.GetModel(), &argonv1.Model{}) {
 		s.Model = nil
@@ -91,7 +90,7 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 	case len(s.GetAntiAffinity()) > maxAffinityLen || len(s.GetAffinity()) > maxAffinityLen:
 		return ops.Invalidf("machine %s: affinity or anti-affinity group name is too long (limit %d characters)", name, maxAffinityLen)
 	case !ops.IsKnownEnum(s.GetOnLoss()):
-		return ops.Invalidf("machine %s: invalid failover policy %s (want restart or resume)", name, record.FormatEnum(s.GetOnLoss()))
+		return ops.Invalidf("machine %s: invalid failover policy %s (want restart, resume or stay)", name, record.FormatEnum(s.GetOnLoss()))
 	case stop < MinStopTimeout || stop > MaxStopTimeout:
 		return ops.Invalidf("machine %s: invalid stop timeout %v (want %v to %v)", name, stop, MinStopTimeout, MaxStopTimeout)
 	case every != 0 && every < minCheckpointEvery:

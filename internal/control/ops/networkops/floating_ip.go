@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
 // This file implements floating IPs: addresses in bridged networks that are forwarded to machines.
@@ -215,9 +216,11 @@ func floatingIPView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingI
 	v := &argonv1.FloatingIPView{FloatingIp: a, Network: n.GetMeta().GetName(), Machine: m.GetMeta().GetName(), UnavailableServers: serversWithout(st, n.GetSpec().GetBridged())}
 	on := m.GetAssignment().GetServerId()
 	server := ops.ServerName(st, on)
-	switch {
+	switch hold := machines.HoldOf(st, m); {
 	case m == nil:
 		v.Problem = "its machine no longer exists"
+	case hold.MayRun():
+		v.Problem = hold.Explain(st, m)
 	case on == "" || !record.HasGuest(m):
 		v.Problem = fmt.Sprintf("machine %s is not running", v.Machine)
 	case slices.Contains(v.UnavailableServers, server):

@@ -138,6 +138,9 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	case len(machines) > 0 && alive:
 		return ops.Errorf(ops.ReasonInUse, "%s runs %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, describe.Names("machine", machines)).
 			Suggest(ops.Remedy(ops.ActionDrain, "server", name))
+	case len(apiview.MayStillRun(st, s)) > 0:
+		return ops.Errorf(ops.ReasonInUse, "%s is lost and may still be running %s", ops.Resource{Kind: "server", Name: name}, describe.Names("workload", apiview.MayStillRun(st, s))).
+			Suggest(ops.Remedy(ops.ActionConfirmOff, "server", name))
 	case len(machines) > 0:
 		return ops.Errorf(ops.ReasonInUse, "%s runs %s: stop or remove them first", ops.Resource{Kind: "server", Name: name}, describe.Names("machine", machines))
 	case len(volumes) > 0 && alive:

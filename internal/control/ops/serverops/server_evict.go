@@ -7,16 +7,19 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/access"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
 // evict prepares the forced removal of a confined server that is still alive. The server may be
 // compromised and ignore requests to stop or drain, so evict revokes its certificate and waits for
 // its lease to expire. Deleting the server's record at once would start its workloads elsewhere
-// while they may still be running.
+// while they may still be running. For the same reason, evict fails if some workloads outlive the
+// lease.
 //
 // evict does nothing for any other kind of server. If ctx ends early, the certificate stays
 // revoked, and the removal can be repeated.
@@ -39,6 +42,13 @@ func evict(ctx context.Context, p *ops.Parts, req *argonv1.RemoveServerRequest) 
 	if err != nil || id == "" {
 		return err
 	}
-	_, err = p.Await(ctx, func(st *catalog.State) bool { return !placement.Alive(st, id) })
-	return err
+	st, err := p.Await(ctx, func(st *catalog.State) bool { return !placement.Alive(st, id) })
+	if err != nil {
+		return err
+	}
+	if names := apiview.MayStillRun(st, st.Servers.Get(id)); len(names) > 0 {
+		return ops.Errorf(ops.ReasonRunning, "the certificate of %s is revoked, but the server may still be running %s: power it off, then remove it again",
+			ops.Resource{Kind: "server", Name: req.GetName()}, describe.Names("workload", names))
+	}
+	return nil
 }

@@ -545,7 +545,8 @@ func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*arg
 	case a != nil && placement.Alive(st, a.GetServerId()) && st.VolumeStatus.Get(v.GetMeta().GetId()).GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING:
 		return nil, nil, ops.Errorf(ops.ReasonInUse, "%s is being served by server %s and needs no promotion; to promote anyway, first stop the workload that uses it", ops.Resource{Kind: "volume", Name: name}, ops.ServerName(st, a.GetServerId()))
 	}
-	return v, found, nil
+	// A promotion overrides the promises of the in-sync replicas.
+	return v, found, ops.CheckFenced(st, st.Machines.Get(a.GetMachineId()), "promote a replica of volume "+name)
 }
 
 // describeLoss describes the writes that are lost by promoting r.

@@ -170,6 +170,9 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, volume.GetMeta().GetId())
 		m.Spec.Container.Mounts = append(m.Spec.Container.Mounts, MountOf(v))
 	}
+	if machines.HasLocalVolume(st, m) {
+		m.Spec.OnLoss = cmp.Or(m.GetSpec().GetOnLoss(), argonv1.FailoverPolicy_FAILOVER_POLICY_STAY)
+	}
 	return nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Hold is the reason why a machine remains assigned to a server that has no lease. It ends when the
@@ -56,7 +57,7 @@ func (h Hold) MayRun() bool { return h != NoHold && h != HoldPaused }
 func (h Hold) Explain(st *catalog.State, m *argonv1.Machine) string {
 	id := m.GetAssignment().GetServerId()
 	lost := fmt.Sprintf("server %s is lost", cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id))
-	mayRun := fmt.Sprintf("%s, and may still be running the %s", lost, record.Noun(m))
+	mayRun := fmt.Sprintf("%s and may still be running %s %s", lost, record.Noun(m), m.GetMeta().GetName())
 	switch h {
 	case HoldStay:
 		return mayRun + ", whose failover policy is stay"
@@ -90,4 +91,10 @@ func mayHavePromises(st *catalog.State, m *argonv1.Machine) bool {
 		attached = true
 	}
 	return attached
+}
+
+// HasLocalVolume reports whether a machine has a volume that only one server can attach. The
+// default failover policy of such a machine is to stay.
+func HasLocalVolume(st *catalog.State, m *argonv1.Machine) bool {
+	return slices.ContainsFunc(m.GetSpec().GetVolumeIds(), func(id string) bool { return driver.Of(st.Volumes.Get(id)).Local })
 }

@@ -1,0 +1,130 @@
+package controller
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+const stay = argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
+
+// attachedDisk adds a volume that is attached on server a for machine m.
+func (f fixture) attachedDisk(name string, replicas ...string) string {
+	f.volume(name, uint32(len(replicas)), replicas...).Attachment = &argonv1.Attachment{ServerId: "a", MachineId: "m"}
+	return name
+}
+
+// step plans once, applies the actions, and returns machine m and the reasons of the events.
+func (f fixture) step() (*argonv1.Machine, []string) {
+	actions := f.plan(time.Second)
+	for _, a := range actions {
+		f.carry(a)
+	}
+	return f.Machines.Get("m"), reasons(actions)
+}
+
+// TestHold checks which machines remain assigned to the lost server a, for each desired state.
+func TestHold(t *testing.T) {
+	all := []argonv1.DesiredState{run, stop, remove}
+	for _, tt := range []struct {
+		name   string
+		change func(fixture, *argonv1.Machine)
+		held   []argonv1.DesiredState
+		reason string
+	}{
+		{"fenced", func(fixture, *argonv1.Machine) {}, nil, ""},
+		{"policy stay", func(_ fixture, m *argonv1.Machine) { m.Spec.OnLoss = stay }, all, "failover policy is stay"},
+		{"unfenced assignment", func(_ fixture, m *argonv1.Machine) { m.Assignment.Unfenced = true }, all, "fencing was suspended"},
+		{"unfenced server", func(f fixture, _ *argonv1.Machine) { f.Servers.Get("a").Unfenced = true }, all, "fencing was suspended"},
+		{"paused", func(f fixture, _ *argonv1.Machine) {
+			f.Cluster = &argonv1.Cluster{HaPaused: timestamppb.New(noon)}
+		}, all[:1], "high availability is paused"},
+		{"removed server", func(f fixture, m *argonv1.Machine) {
+			m.Spec.OnLoss, m.Assignment.Unfenced = stay, true
+			f.Servers.Delete("a")
+		}, nil, ""},
+		{"no live in-sync replica", func(f fixture, m *argonv1.Machine) {
+			m.Spec.VolumeIds = []string{f.attachedDisk("v", "a:in", "b:out")}
+		}, all, "volume v is in sync only on a"},
+		{"a live in-sync replica", func(f fixture, m *argonv1.Machine) {
+			m.Spec.VolumeIds = []string{f.attachedDisk("v", "a:in", "b:in")}
+		}, nil, ""},
+		{"disk swapped in the spec", func(f fixture, m *argonv1.Machine) {
+			m.Assignment.ActiveHardware = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: f.attachedDisk("v", "a:in")}}}
+			m.Spec.VolumeIds = []string{f.volume("new", 1, "b:in").GetMeta().GetId()}
+		}, all, "replicas are all unreachable"},
+	} {
+		for _, desired := range all {
+			t.Run(tt.name+"/"+record.FormatEnum(desired), func(t *testing.T) {
+				f := newFixture("a", "b").dead("a")
+				tt.change(f, f.machine("m", "a", desired, running))
+				m, events := f.step()
+				if !slices.Contains(tt.held, desired) {
+					if a := m.GetAssignment(); a.GetServerId() == "a" || a.GetUnfenced() {
+						t.Errorf("machine was not released: %v", m)
+					}
+					return
+				}
+				if a, s := m.GetAssignment(), m.GetStatus(); a.GetServerId() != "a" || a.GetEpoch() != 3 || s.GetState() != pending || !strings.Contains(s.GetReason(), tt.reason) {
+					t.Errorf("machine is not waiting for %q: %v", tt.reason, m)
+				}
+				if _, again := f.step(); !slices.Contains(events, "machine-lost") || len(again) > 0 {
+					t.Errorf("events %v, then %v; want machine-lost once", events, again)
+				}
+			})
+		}
+	}
+}
+
+// A held machine may still be running, so it reverts to its checkpoint only after its release.
+func TestReleasedMachineAppliesItsFailoverPolicy(t *testing.T) {
+	f := newFixture("a", "b").dead("a")
+	f.Servers.Get("a").Unfenced, f.Cluster = true, &argonv1.Cluster{HaPaused: timestamppb.New(noon)}
+	f.machine("m", "a", run, running).Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
+	f.checkpoint("c", cpReady, time.Minute)
+	m, _ := f.step()
+	if m.GetRun().GetResume() != nil {
+		t.Fatalf("held machine resumes from %v", m.GetRun().GetResume())
+	}
+	record.Release(m, "server a is powered off", noon)
+	if m, _ = f.step(); m.GetAssignment().GetServerId() != "b" || m.GetRun().GetResume().GetCheckpointId() != "c" {
+		t.Errorf("released machine = %v, want it on b and resuming from c", m)
+	}
+}
+
+func TestHeldInstanceIsNotReplaced(t *testing.T) {
+	g := webApp()
+	g.Spec.Instances, g.Spec.Template.OnLoss = 1, stay
+	r := newAppCluster(t, g, "a", "b")
+	r.settle()
+	before := slices.Collect(r.InstancesOf(g.GetMeta().GetId()))[0]
+	r.dead(before.GetAssignment().GetServerId())
+	r.Apps.Put("g", updated(g, "two"))
+	r.settle()
+	after := r.Machines.Get(before.GetMeta().GetId())
+	if after.GetInstanceOf().GetRevision() != before.GetInstanceOf().GetRevision() || after.GetAssignment().GetEpoch() != before.GetAssignment().GetEpoch() {
+		t.Errorf("instance was replaced: %v", after)
+	}
+	if problem := r.Apps.Get(g.GetMeta().GetId()).GetProblem(); !strings.Contains(problem, "may still be running") {
+		t.Errorf("problem = %q", problem)
+	}
+}
+
+func TestInstancesAreConcurrentUnlessSingleton(t *testing.T) {
+	g := webApp()
+	g.Spec.Instances = 1
+	r := newAppCluster(t, g, "a")
+	for _, singleton := range []bool{false, true, false} {
+		r.set(func(g *argonv1.App) { g.Spec.Singleton, g.Revision = singleton, g.GetRevision()+1 })
+		r.settle()
+		if m := slices.Collect(r.InstancesOf(g.GetMeta().GetId()))[0]; m.GetInstanceOf().GetConcurrent() == singleton {
+			t.Errorf("singleton = %v, but the instance is %v", singleton, m.GetInstanceOf())
+		}
+	}
+}

@@ -1,0 +1,164 @@
+package rpc
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
+)
+
+func setUnfenced(s *argonv1.Server) { s.Unfenced = true }
+
+// loseServer expires a server's lease and marks its machines as the controller would.
+func (w *fixture) loseServer(id string) {
+	w.t.Helper()
+	_, err := w.etcd.Client("lease").Delete(w.t.Context(), "/argon/state/lease/"+id)
+	w.must(err)
+	w.must(w.view.Sync(w.t.Context()))
+	st := w.view.State()
+	for m := range st.MachinesOn(id) {
+		_, err := w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+			m.Status.State, m.Status.Reason = argonv1.MachineState_MACHINE_STATE_PENDING, machines.HoldOf(st, m).Explain(st, m)
+			return nil
+		})
+		w.must(err)
+	}
+}
+
+func (w *fixture) hasWarning(text string) bool {
+	w.t.Helper()
+	status, err := call(w.t, w.cluster.Status, &argonv1.StatusRequest{})
+	w.must(err)
+	return slices.ContainsFunc(status.GetWarnings(), func(warning string) bool { return strings.Contains(warning, text) })
+}
+
+func TestPauseAndResumeHa(t *testing.T) {
+	w := newFixture(t)
+	want := func(s *argonv1.HaStatus, err error, summary string) {
+		t.Helper()
+		w.must(err)
+		if got := fmt.Sprint(s.GetPaused() != nil, s.GetPendingServers(), s.GetDownServers()); got != summary {
+			t.Errorf("paused, pending, down = %s, want %s", got, summary)
+		}
+		if warned := w.hasWarning("high availability has been paused"); warned != (s.GetPaused() != nil) {
+			t.Errorf("warning = %v with status %v", warned, s)
+		}
+	}
+	paused, err := call(t, w.cluster.PauseHa, &argonv1.PauseHaRequest{})
+	want(paused.GetStatus(), err, "true [a b] []")
+	w.changeServer("B", setUnfenced)
+	paused, err = call(t, w.cluster.PauseHa, &argonv1.PauseHaRequest{})
+	want(paused.GetStatus(), err, "true [a] []")
+	w.changeServer("A", setUnfenced)
+	w.loseServer("B")
+	got, err := call(t, w.cluster.GetHa, &argonv1.GetHaRequest{})
+	want(got.GetStatus(), err, "true [] []")
+	resumed, err := call(t, w.cluster.ResumeHa, &argonv1.ResumeHaRequest{})
+	want(resumed.GetStatus(), err, "false [a] [b]")
+
+	events, err := w.store.Events.List(t.Context(), 0, catalog.EventFilter{Kind: "cluster"})
+	w.must(err)
+	if len(events) != 2 || events[0].GetReason() != "ha-paused" || events[1].GetReason() != "ha-resumed" {
+		t.Errorf("events = %v, want ha-paused and ha-resumed", events)
+	}
+}
+
+// While a lost server may be running a machine, nothing may allow a second copy of the machine or a
+// second answer for its addresses.
+func TestUnfencedMachineWaitsForConfirmation(t *testing.T) {
+	w := newFixture(t)
+	w.agents()
+	w.createTestNetworks("web@shop", "db@shop")
+	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "web"))
+	w.markRunning("web", "B")
+	confirm := func(dryRun bool) (*argonv1.ConfirmServerOffResponse, error) {
+		return call(t, w.servers.ConfirmServerOff, &argonv1.ConfirmServerOffRequest{Name: "b", DryRun: dryRun})
+	}
+	wantError(t, second(confirm(false)), connect.CodeFailedPrecondition, "holds a lease")
+	w.changeServer("B", setUnfenced)
+	w.loseServer("B")
+	if res, err := confirm(true); err != nil || !slices.Equal(res.GetReleased(), []string{"web"}) {
+		t.Errorf("dry run = %v, %v", res, err)
+	}
+
+	requests := []func() error{
+		func() error {
+			return second(call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web", Force: true}))
+		},
+		func() error {
+			return second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", CreateDisks: []*argonv1.NewDisk{{Name: "more", SizeBytes: ops.MiB}}}))
+		},
+		func() error {
+			return second(call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: "db"}}))
+		},
+		func() error {
+			return second(call(t, w.floatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: "site"}))
+		},
+		func() error {
+			return second(call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true}))
+		},
+	}
+	for _, request := range requests {
+		wantError(t, request(), connect.CodeFailedPrecondition, "CONFIRM_OFF server b")
+	}
+	wantError(t, second(call(t, w.servers.RemoveServer, &argonv1.RemoveServerRequest{Name: "b"})), connect.CodeFailedPrecondition, "may still be running")
+	const warning = "may still be running workload web"
+	if !w.hasWarning(warning) {
+		t.Error("status does not warn about the lost server")
+	}
+
+	w.must(second(confirm(false)))
+	if w.hasWarning(warning) || w.view.State().Servers.Get("B").GetUnfenced() {
+		t.Error("the server is still unfenced after the confirmation")
+	}
+	for _, request := range requests {
+		w.must(request())
+	}
+}
+
+func TestAppWithUnreachableReplicasIsNotRemoved(t *testing.T) {
+	w, _ := fixtureWithApp(t)
+	w.updateVolume("data", func(v *argonv1.Volume) {
+		v.Epoch, v.Attachment = 1, &argonv1.Attachment{ServerId: "A", MachineId: "M"}
+		v.Replicas = []*argonv1.Replica{
+			{Id: 1, ServerId: "A", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC},
+			{Id: 2, ServerId: "B", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC},
+		}
+	})
+	w.loseServer("A")
+	for _, err := range []error{
+		second(call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "db", Force: true})),
+		second(call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "b", AcceptLoss: true})),
+	} {
+		wantError(t, err, connect.CodeFailedPrecondition, "may still be running instance db")
+	}
+}
+
+func TestDefaultFailoverPolicy(t *testing.T) {
+	w := newFixture(t)
+	for i, tt := range []struct {
+		store       argonv1.VolumeStore
+		given, want argonv1.FailoverPolicy
+	}{
+		{want: argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART},
+		{store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, want: argonv1.FailoverPolicy_FAILOVER_POLICY_STAY},
+		{argonv1.VolumeStore_VOLUME_STORE_LOCAL, argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART, argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART},
+	} {
+		name := fmt.Sprint("m", i)
+		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: ops.MiB, Store: tt.store}))
+		res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{
+			Name: name, Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, OnLoss: tt.given},
+		})
+		w.must(err)
+		if got := res.GetMachine().GetMachine().GetSpec().GetOnLoss(); got != tt.want {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
+}
