@@ -201,7 +201,7 @@ func TestCompromisedServer(t *testing.T) {
 			}
 			handshake <- err
 		})
-		cli, err := etcd.NewClient(a.member.creds, []string{identity.URL(b.options.Address, 7443)}, nil)
+		cli, err := etcd.NewClient(a.member.creds, []string{identity.URL(b.options.Address, 7443)}, nil, nil)
 		mustSucceed(t, err)
 		defer cli.Close()
 		if <-handshake == nil {

@@ -86,8 +86,8 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 		return nil, err
 	}
 	server.MemberId, _ = m.catalogEtcd.ID()
-	p := &etcd.Session{Identity: id, Credentials: creds, Cluster: cluster}
-	if p.Client, err = etcd.NewClient(creds, id.Endpoints, nil); err != nil {
+	p := &etcd.Session{Identity: id, Credentials: creds, Cluster: cluster, Apps: etcd.AppClient{Paths: m.Paths}}
+	if p.Client, err = etcd.NewClient(creds, id.Endpoints, nil, m.Paths); err != nil {
 		return nil, err
 	}
 	if p.Store, err = initCatalog(ctx, p, ca.Key, server); err != nil {
@@ -129,6 +129,7 @@ func (m *Member) commitIdentity(p *etcd.Session) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.identity, m.creds = p.Identity, p.Credentials
+	m.Paths.SetAddresses(p.Identity.DataAddress, p.Identity.DataAddresses())
 	return nil
 }
 

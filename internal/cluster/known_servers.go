@@ -29,10 +29,30 @@ func (m *Member) saveEndpointsLocked(servers []identity.Endpoint) error {
 	}
 	changed := *m.identity
 	changed.Endpoints, changed.Servers = endpoints, servers
-	if err := m.dir.SaveIdentity(&changed); err != nil {
+	return m.saveAddressesLocked(&changed)
+}
+
+// SaveDataAddress persists this server's data address, so that the next start can listen on it
+// before the catalog is available. An empty address means none.
+func (m *Member) SaveDataAddress(address string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.identity == nil || m.identity.DataAddress == address {
+		return nil
+	}
+	changed := *m.identity
+	changed.DataAddress = address
+	return m.saveAddressesLocked(&changed)
+}
+
+// saveAddressesLocked replaces the identity with one that has other addresses. New data addresses
+// take effect even if the disk is full. The caller holds m.mu.
+func (m *Member) saveAddressesLocked(changed *identity.Server) error {
+	m.Paths.SetAddresses(changed.DataAddress, changed.DataAddresses())
+	if err := m.dir.SaveIdentity(changed); err != nil {
 		return err
 	}
-	m.identity = &changed
+	m.identity = changed
 	return nil
 }
 

@@ -28,6 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/cluster/maintenance"
 	"github.com/argon-cluster/argon/internal/cluster/membership"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
@@ -100,6 +101,8 @@ type Member struct {
 	Maintenance *maintenance.Runner
 	Membership  *membership.Manager
 	Renewer     *certs.Renewer
+	// Paths fails connections over between the two addresses of a server. The caller must run it.
+	Paths *multipath.Monitor
 
 	opts Options
 	dir  identity.Dir
@@ -153,7 +156,7 @@ func Open(opts Options) (*Member, error) {
 	if opts.Boottime == nil {
 		opts.Boottime = boottime.Now
 	}
-	m := &Member{opts: opts, dir: identity.Dir(opts.Dir)}
+	m := &Member{opts: opts, dir: identity.Dir(opts.Dir), Paths: multipath.NewMonitor(opts.Log)}
 	m.catalogEtcd.Init(m.dir.CatalogData(), opts.Log)
 	m.appEtcd.Init("", opts.Log)
 	m.confinement.Init(opts.Log)
@@ -173,6 +176,7 @@ func Open(opts Options) (*Member, error) {
 			return nil, err
 		}
 		id.Address = cmp.Or(opts.Address, id.Address)
+		m.Paths.SetAddresses(id.DataAddress, id.DataAddresses())
 	}
 	m.identity, m.creds = id, creds
 	return m, nil
@@ -200,7 +204,7 @@ func (m *Member) buildComponents() {
 	}
 	m.Membership = &membership.Manager{
 		Session: m.activeSession, Identity: m.currentIdentity, SaveEndpoints: m.saveEndpoints, Catalog: &m.catalogEtcd, Apps: &m.appEtcd,
-		CatalogConfig: m.etcdConfig, Access: &m.confinement, ServerCount: &m.servers,
+		SaveDataAddress: m.SaveDataAddress, CatalogConfig: m.etcdConfig, Access: &m.confinement, ServerCount: &m.servers,
 		Dir: m.dir, Boottime: o.Boottime, Log: o.Log,
 	}
 	m.Renewer = &certs.Renewer{
@@ -331,11 +335,11 @@ func (m *Member) start(ctx context.Context) (err error) {
 	m.mu.Lock()
 	endpoints := m.endpointsLocked()
 	m.mu.Unlock()
-	cli, err := etcd.NewClient(creds, endpoints, &m.servers)
+	cli, err := etcd.NewClient(creds, endpoints, &m.servers, m.Paths)
 	if err != nil {
 		return err
 	}
-	p := &etcd.Session{Identity: id, Credentials: creds, Client: cli}
+	p := &etcd.Session{Identity: id, Credentials: creds, Client: cli, Apps: etcd.AppClient{Paths: m.Paths}}
 	if err := m.open(ctx, p, news); err != nil {
 		return errors.Join(err, cli.Close())
 	}
@@ -466,7 +470,7 @@ func (m *Member) NewClient() (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return etcd.NewClient(p.Credentials, p.Client.Endpoints(), &m.servers)
+	return etcd.NewClient(p.Credentials, p.Client.Endpoints(), &m.servers, m.Paths)
 }
 
 // NewClientFor is NewClient for a simulated server. The client presents a new certificate that is
@@ -480,7 +484,7 @@ func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3
 	if err != nil {
 		return nil, fmt.Errorf("issue a certificate for server %s: %w", s.GetMeta().GetId(), err)
 	}
-	return etcd.NewClient(creds, p.Client.Endpoints(), &m.servers)
+	return etcd.NewClient(creds, p.Client.Endpoints(), &m.servers, nil)
 }
 
 // Server reads this server's record.
@@ -541,7 +545,7 @@ func (m *Member) PeerTLS() *tls.Config {
 func (m *Member) etcdConfig(id *identity.Server) etcd.Config {
 	c := etcd.Config{
 		Dir: m.dir, Data: m.dir.CatalogData(), ClusterID: id.ClusterID, ServerID: id.ServerID,
-		Address: id.Address, Ports: id.Ports,
+		Address: id.Address, Ports: id.Ports, Paths: m.Paths,
 		Peers:     id.ServerID + "=" + identity.URL(id.Address, id.Ports.Peer),
 		Heartbeat: m.opts.Heartbeat, Election: m.opts.Election, Quota: m.opts.CatalogQuota,
 	}

@@ -414,7 +414,7 @@ func TestClientCertificate(t *testing.T) {
 	bundle, creds := *a.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
 	bundle.Certificate = own
 	creds.Current.Store(&bundle)
-	cli, err := etcd.NewClient(creds, []string{identity.URL(a.options.Address, 7443)}, nil)
+	cli, err := etcd.NewClient(creds, []string{identity.URL(a.options.Address, 7443)}, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

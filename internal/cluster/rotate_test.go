@@ -118,7 +118,7 @@ func TestCARotation(t *testing.T) {
 	if err := handshake(t, a.member.ServerTLS(0), d.member.ClientTLS("")); err != nil {
 		t.Error(err)
 	}
-	cli, err := etcd.NewClient(stranger, []string{identity.URL(a.options.Address, 7443)}, nil)
+	cli, err := etcd.NewClient(stranger, []string{identity.URL(a.options.Address, 7443)}, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -113,7 +113,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.observer = controller.NewObserver(m.view, time.Now).With(controller.Liveness{Held: s.member.Lease.Held, Late: s.member.LateServers, Probe: s.member.Probe})
 	m.events = catalog.NewEventQueue(id, m.store.Events, s.Log)
 	m.closed = publish.NewClosed(func() string { return cmp.Or(m.view.State().Servers.Get(id).GetMeta().GetName(), id) }, m.events)
-	m.peers = peer.NewClients(func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) }, s.member.ClientTLS)
+	m.peers = peer.NewClients(func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) }, s.member.ClientTLS, s.member.Paths)
 	m.secrets = secrets.New(id, secret.Dir(s.paths.dir), m.store, m.view, m.peers, s.Log)
 	downloads := &http.Client{Transport: fetch.NewTransport(func() fetch.Policy { return imagestore.ImportPolicy(m.view.State()) })}
 	m.appImages, err = imagestore.NewApps(imagestore.AppOptions{
@@ -139,7 +139,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	served := metrics.NewVolumes(m.view.State)
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{
-		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.DialData,
+		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.DialReplica,
 		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Group: meeting, Note: storage.Notes(m.events, m.view), Log: s.Log,
 		Servers: func() int { return m.view.State().Servers.Len() }, // The view is loaded by the time a volume is attached.
 	}

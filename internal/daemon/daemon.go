@@ -198,7 +198,7 @@ func (s *server) run(ctx context.Context) error {
 		case <-s.enrollment.Listening():
 			api := s.enrollment.Listeners().API
 			s.Log.Info("serving", "address", api.Addr().String())
-			return serve(ctx, s.newAPIServer(handler), tls.NewListener(s.member.Pending().Listener(api), s.publicTLS()))
+			return s.serveAPI(ctx, handler, api)
 		case <-ctx.Done():
 			return nil
 		}

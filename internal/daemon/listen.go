@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log"
@@ -10,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
 
@@ -119,4 +121,32 @@ func serve(ctx context.Context, s *http.Server, ln net.Listener) error {
 		return nil
 	}
 	return err
+}
+
+// serveAPI serves the API on the given listener, and on the same port of the server's data address,
+// until ctx is done. One HTTP server serves both, so that they share the limits on each peer.
+func (s *server) serveAPI(ctx context.Context, handler http.Handler, ln net.Listener) error {
+	api := s.newAPIServer(handler)
+	secure := func(ln net.Listener) net.Listener {
+		return tls.NewListener(s.member.Pending().Listener(ln), s.publicTLS())
+	}
+	var second sync.WaitGroup
+	defer second.Wait()
+	dataCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	second.Go(func() {
+		s.member.Paths.Serve(dataCtx, s.APIPort, func(ln net.Listener) { _ = api.Serve(secure(ln)) }) // It returns when ln is closed.
+	})
+	return serve(ctx, api, secure(ln))
+}
+
+// monitorPaths fails connections over between the addresses of other servers until stop is called.
+func (s *server) monitorPaths(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var monitor sync.WaitGroup
+	monitor.Go(func() { s.member.Paths.Run(ctx) })
+	return func() {
+		cancel()
+		monitor.Wait()
+	}
 }

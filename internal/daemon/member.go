@@ -21,6 +21,7 @@ import (
 // remote replicas.
 func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	background := context.WithoutCancel(ctx)
+	defer s.monitorPaths(background)()
 	if err := s.await(ctx, func() error { return s.member.Start(ctx) }); err != nil {
 		return err
 	}

@@ -38,6 +38,8 @@ var longTier = []string{
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
 	// emulated guests, which takes too long for CI.
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
+	// This test requires failover within the lease TTL, which a busy machine cannot guarantee.
+	"TestRedundantNetworks",
 }
 
 // clusters holds the idle clusters that tests share.

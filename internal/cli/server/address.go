@@ -28,8 +28,9 @@ restarts and its machines keep running. If the server was started with "argon
 server --address", or its old address is already gone, restart it with the new
 address in that flag instead.
 
---data-address sends the server's volume traffic over a dedicated link, with
-the main address as a fallback.
+--data-address sends the server's volume traffic over a second network, with
+the main address as a fallback. Leases and catalog traffic use that network when
+the main one fails.
 
 --roles limits a server to some of: compute (run machines and apps), store
 (store volumes and images) and vote (store the catalog). Workloads and data
@@ -45,7 +46,7 @@ Apps can select servers by label ("argon app run --on-label").`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&req.Address, "address", "", "IP address or hostname at which other servers reach the server")
-	cmd.Flags().StringVar(&req.DataAddress, "data-address", "", "IP address of the server's dedicated link for volume data, or \"none\" to remove it")
+	cmd.Flags().StringVar(&req.DataAddress, "data-address", "", "IP address of the server on a second network, for volume data and redundancy, or \"none\" to remove it")
 	var roles []argonv1.Role
 	AddRoles(cmd, &roles)
 	labels.Add(cmd)

@@ -54,7 +54,7 @@ func ReadToken(ctx context.Context, sess *session.Session, given string) (string
 // AddJoinFlags adds the flags with which `argon init` and `argon join` describe this server.
 func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness *bool) {
 	cmd.Flags().StringVar(address, "address", "", "IP address or hostname at which other servers reach this one (default: autodetected)")
-	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server's dedicated link for volume data")
+	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server on a second network, for volume data and redundancy")
 	AddNameFlag(cmd, name, "name of this server")
 	cmd.Flags().StringVar(zone, "zone", "", "zone (failure domain) of this server, such as a rack; a volume's replicas are spread over zones")
 	cmd.Flags().BoolVar(witness, "witness", false, "make this server a witness, which counts for quorum but stores no volumes and runs no machines")

@@ -31,8 +31,9 @@ func (e *Enrollment) Readdress(ctx context.Context, address string) error {
 	return nil
 }
 
-// SetDataAddress changes the address at which other servers reach the data port. If address is
-// empty, only the main address is used. It restarts the daemon, which makes all peers reconnect.
+// SetDataAddress changes the address at which other servers reach this one on a second network.
+// If address is empty, only the main address is used. It restarts the daemon, which makes all peers
+// reconnect.
 func (e *Enrollment) SetDataAddress(ctx context.Context, address string) error {
 	if err := dataport.CheckAddress(ctx, address, e.address); err != nil {
 		return err
@@ -43,6 +44,9 @@ func (e *Enrollment) SetDataAddress(ctx context.Context, address string) error {
 	})
 	if err != nil {
 		return fmt.Errorf("update server record: %w", err)
+	}
+	if err := e.opts.Member.SaveDataAddress(address); err != nil {
+		e.opts.Log.Warn("failed to save data address; the next daemon will read it from the catalog", "err", err)
 	}
 	e.opts.Log.Info("restarting daemon to change its data address", "address", address)
 	e.opts.Restart() // In-flight calls, including this one, are allowed to finish.

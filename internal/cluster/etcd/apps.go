@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
@@ -20,6 +21,9 @@ const AppQuota = 1 << 30
 
 // AppClient holds the client of the app etcd, which is created on first use.
 type AppClient struct {
+	// Paths chooses between the addresses of the app etcd's members. It may be nil.
+	Paths *multipath.Monitor
+
 	mu     sync.Mutex
 	client *clientv3.Client
 }
@@ -29,7 +33,7 @@ func (k *AppClient) Connect(creds *pki.Credentials, endpoints []string) (_ *clie
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.client == nil {
-		k.client, err = NewClient(creds, endpoints, nil)
+		k.client, err = NewClient(creds, endpoints, nil, k.Paths)
 	} else if !slices.Equal(k.client.Endpoints(), endpoints) {
 		k.client.SetEndpoints(endpoints...)
 	}

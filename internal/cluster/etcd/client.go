@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
@@ -59,10 +60,11 @@ const keepAliveTime = 10 * time.Second
 const pingTimeout = 3 * time.Second
 
 // NewClient creates an etcd client that fails over between the endpoints. The servers argument
-// holds the number of servers in the cluster, and may be nil.
-func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64) (*clientv3.Client, error) {
+// holds the number of servers in the cluster, and may be nil. If paths is not nil, the client also
+// fails over between the two addresses of each endpoint.
+func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64, paths *multipath.Monitor) (*clientv3.Client, error) {
 	config := creds.UnconfinedClientTLS() // A confined server must not pose as etcd.
-	silence := &silenceWatch{config: config, servers: servers, delay: probeDelay, timeout: probeTimeout}
+	silence := &silenceWatch{config: config, servers: servers, paths: paths, delay: probeDelay, timeout: probeTimeout}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints:            endpoints,
 		TLS:                  config,

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/url"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -25,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -70,6 +72,8 @@ type Config struct {
 	Limits func(transport.TLSInfo) ([]grpc.ServerOption, error)
 	// Pending limits unauthenticated connections to the peer port.
 	Pending *peerlimit.Pending
+	// Paths holds the data addresses of this server and of the other members.
+	Paths *multipath.Monitor
 	// Services registers further gRPC services on the client port. May be nil.
 	Services func(*grpc.Server)
 	// Started receives the member once it is running. May be nil.
@@ -79,8 +83,9 @@ type Config struct {
 // Server is an etcd server embedded in this process.
 type Server struct {
 	Embedded *embed.Etcd
-	// closePeers closes the peer port.
-	closePeers func()
+	peers    *peerPort
+	// dataNetwork tracks the goroutines that useDataNetwork starts.
+	dataNetwork sync.WaitGroup
 	// Local and Leases are in-process clients of this etcd member. The gateway for confined servers
 	// uses them.
 	Local  *catalog.Store
@@ -118,11 +123,17 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.Interceptors...)
 	queue := queueWrites()
+	clients := make(chan *grpc.Server, 1)
+	cfg.ServiceRegister = func(server *grpc.Server) { // etcd calls this once, after it has registered its own services.
+		if c.Services != nil {
+			c.Services(server)
+		}
+		clients <- server
+	}
 	if c.Services != nil {
-		cfg.ServiceRegister = c.Services
 		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(queue))
 	}
-	e, closePeers, err := startEmbedded(cfg, c.Pending, log)
+	e, peers, err := startEmbedded(cfg, c.Pending, log)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		stopping()
@@ -134,7 +145,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		stopping()
 		return nil, fmt.Errorf("start etcd in %s: %w", c.Data, err)
 	}
-	s := &Server{Embedded: e, closePeers: closePeers, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
+	s := &Server{Embedded: e, peers: peers, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
 	if c.Services != nil {
 		s.Local, s.Leases = catalog.NewStore(localClient(streams, e.Server, queue)), v3rpc.NewQuotaLeaseServer(e.Server)
 	}
@@ -143,6 +154,10 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		c.Started.Store(s)
 	}
 	go s.watch(log)
+	if err := s.useDataNetwork(streams, c, clients, log); err != nil {
+		s.close()
+		return nil, err
+	}
 	return s, nil
 }
 
@@ -153,7 +168,7 @@ func (s *Server) watch(log *slog.Logger) {
 	for {
 		select {
 		case <-time.After(backoff.UntilNextTick(streamCheckInterval)):
-			errLog.Report(context.Background(), closeSilentStreams(s.Embedded.Server.Cluster().Members()))
+			errLog.Report(context.Background(), closeStreams(s.Embedded.Server.Cluster().Members(), silent))
 		case <-s.Embedded.Server.StopNotify():
 			close(s.failed)
 			return
@@ -184,7 +199,8 @@ func (s *Server) close() {
 		s.Embedded.Server.HardStop()
 	}
 	s.Embedded.Close()
-	s.closePeers()
+	s.peers.close()
+	s.dataNetwork.Wait()
 	<-s.done
 }
 

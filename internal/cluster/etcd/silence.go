@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 )
 
 const (
@@ -31,6 +32,8 @@ type silenceWatch struct {
 	config *tls.Config
 	// servers holds the number of servers in the cluster. Nil means a small cluster.
 	servers *atomic.Int64
+	// paths chooses between the addresses of a server. It may be nil.
+	paths *multipath.Monitor
 	// delay and timeout are probeDelay and probeTimeout, except in tests.
 	delay, timeout time.Duration
 }
@@ -45,12 +48,12 @@ func (w *silenceWatch) scaled(d time.Duration) time.Duration {
 
 // dial is a gRPC dialer that returns a watched connection.
 func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	conn, err := w.paths.Dial(ctx, address, "")
 	if err != nil {
 		return nil, err
 	}
 	asking, cancel := context.WithCancel(context.Background())
-	c := &watchedConn{Conn: conn, watch: w, address: address, probeCtx: asking, cancel: cancel}
+	c := &watchedConn{Conn: conn, watch: w, address: conn.RemoteAddr().String(), probeCtx: asking, cancel: cancel}
 	c.timer = time.AfterFunc(w.delay, c.probe)
 	c.timer.Stop()
 	return c, nil

@@ -27,9 +27,9 @@ const (
 	streamCheckInterval = 500 * time.Millisecond
 )
 
-// closeSilentStreams closes this process's streams from other members that no longer receive data.
-// etcd then reconnects.
-func closeSilentStreams(members []*membership.Member) error {
+// closeStreams closes those of this process's connections to other members for which stalled
+// returns true. etcd then reconnects.
+func closeStreams(members []*membership.Member, stalled func(*unix.TCPInfo) bool) error {
 	if len(members) < 2 {
 		return nil
 	}
@@ -41,16 +41,16 @@ func closeSilentStreams(members []*membership.Member) error {
 	var failed error
 	for _, f := range open {
 		if fd, err := strconv.Atoi(f.Name()); err == nil && ports[remotePort(fd)] {
-			failed = errors.Join(failed, closeIfSilent(fd, ports))
+			failed = errors.Join(failed, closeIfStalled(fd, ports, stalled))
 		}
 	}
 	return failed
 }
 
-// closeIfSilent closes the connection with descriptor fd if it is a stalled Raft stream. It
+// closeIfStalled closes the connection with descriptor fd if it is a stalled Raft stream. It
 // duplicates the descriptor before it inspects the connection, because the descriptor's number may
 // be reused at any moment.
-func closeIfSilent(fd int, ports map[int]bool) error {
+func closeIfStalled(fd int, ports map[int]bool, stalled func(*unix.TCPInfo) bool) error {
 	held, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil // The descriptor has been closed.
@@ -63,7 +63,7 @@ func closeIfSilent(fd int, ports map[int]bool) error {
 	if err != nil {
 		return fmt.Errorf("get TCP_INFO of etcd peer stream: %w", err)
 	}
-	if silent(info) {
+	if stalled(info) {
 		_ = unix.Shutdown(held, unix.SHUT_RDWR) // The connection may already be closed.
 	}
 	return nil

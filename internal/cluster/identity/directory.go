@@ -32,6 +32,8 @@ type Server struct {
 	ServerID    string `json:"server_id"`
 	ServerName  string `json:"server_name"`
 	Address     string `json:"address"`
+	// DataAddress is the data address from the server's record, or empty.
+	DataAddress string `json:"data_address,omitempty"`
 	Ports       Ports  `json:"ports"`
 	// Endpoints lists the last known etcd endpoints: the voters first, followed by servers that may
 	// have become voters since.
@@ -209,7 +211,7 @@ func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
 		Schema:    identitySchema,
 		ClusterID: c.GetId(), ClusterName: c.GetName(),
 		ServerID: s.GetMeta().GetId(), ServerName: s.GetMeta().GetName(),
-		Address: s.GetAddress(),
+		Address: s.GetAddress(), DataAddress: s.GetDataAddress(),
 		Ports: Ports{
 			API: int(s.GetApiPort()), Data: int(s.GetDataPort()),
 			Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort()),

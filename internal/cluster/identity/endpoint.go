@@ -22,6 +22,8 @@ type Endpoint struct {
 	Name     string `json:"name"`
 	Address  string `json:"address"`
 	Ports    Ports  `json:"ports"`
+	// DataAddress is the data address from the server's record, or empty.
+	DataAddress string `json:"data_address,omitempty"`
 	// Votes is set if the server is a voter of the catalog etcd.
 	Votes bool `json:"votes,omitempty"`
 	// Confined is set for a server without the vote role, according to its record or certificate.
@@ -50,7 +52,7 @@ func SelectEndpoints(servers []*argonv1.Server) []Endpoint {
 // EndpointOf returns the endpoint in a server's record.
 func EndpointOf(s *argonv1.Server) Endpoint {
 	return Endpoint{
-		ServerID: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Address: s.GetAddress(),
+		ServerID: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Address: s.GetAddress(), DataAddress: s.GetDataAddress(),
 		Ports: Ports{API: int(s.GetApiPort()), Data: int(s.GetDataPort()), Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort())},
 		Votes: s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER, Confined: record.Confined(s),
 	}
@@ -70,6 +72,18 @@ func EtcdURLs(servers []Endpoint) []string {
 	return urls
 }
 
+// DataAddresses maps the main address of each known server that has a data address to that address.
+// It excludes confined servers, for the same reason as EtcdURLs.
+func (id *Server) DataAddresses() map[string]string {
+	all := map[string]string{}
+	for _, s := range id.Servers {
+		if s.DataAddress != "" && (s.Votes || !s.Confined) {
+			all[s.Address] = s.DataAddress
+		}
+	}
+	return all
+}
+
 // MergeEndpoint merges a server's announced endpoint into the known ones, and reports whether
 // anything changed. A previously unknown server is treated as a non-voter, because only the catalog
 // can establish that it votes.
@@ -80,6 +94,7 @@ func MergeEndpoint(known []Endpoint, news Endpoint) (all []Endpoint, changed boo
 		return append(slices.Clone(known), news), true
 	}
 	news.Votes = known[i].Votes && !news.Confined
+	news.DataAddress = known[i].DataAddress // Announcements do not include it.
 	if known[i] == news {
 		return known, false
 	}

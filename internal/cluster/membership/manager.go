@@ -36,6 +36,8 @@ type Manager struct {
 	Identity func() identity.Server
 	// SaveEndpoints stores the servers through which the next start can reach the catalog.
 	SaveEndpoints func([]identity.Endpoint) error
+	// SaveDataAddress stores the data address on which this server listens.
+	SaveDataAddress func(string) error
 	// Catalog and Apps are this server's members of the catalog etcd and of the app etcd.
 	Catalog, Apps *etcd.Member
 	// CatalogConfig returns the configuration of this server's member of the catalog etcd.
@@ -275,6 +277,10 @@ func (m *Manager) followVoters(p *etcd.Session, st *catalog.State) error {
 		if s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER {
 			enough = append(enough, s)
 		}
+	}
+	own := st.Servers.Get(p.Identity.ServerID)
+	if err := m.SaveDataAddress(own.GetDataAddress()); err != nil {
+		return err
 	}
 	return m.SaveEndpoints(identity.SelectEndpoints(enough))
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
@@ -45,21 +46,25 @@ type Clients struct {
 	// config returns a TLS configuration that accepts only the given server's certificate.
 	config func(serverID string, protocols ...string) *tls.Config
 	links  dataLinks
+	paths  *multipath.Monitor
 
 	mu      sync.Mutex
 	clients map[string]*peerClient
 }
 
 // NewClients returns a Clients. The server function looks up a server's record by ID, and config
-// returns the TLS configuration that authenticates a given server.
-func NewClients(server func(id string) *argonv1.Server, config func(serverID string, protocols ...string) *tls.Config) *Clients {
-	return &Clients{server: server, config: config, links: dataLinks{now: time.Now}}
+// returns the TLS configuration that authenticates a given server. The paths monitor fails
+// connections over between the two addresses of a server.
+func NewClients(server func(id string) *argonv1.Server, config func(serverID string, protocols ...string) *tls.Config, paths *multipath.Monitor) *Clients {
+	return &Clients{server: server, config: config, links: dataLinks{now: time.Now, failed: paths.Failed}, paths: paths}
 }
 
 // peerClient is the HTTP client for one server's API.
 type peerClient struct {
-	url  string
-	http *http.Client
+	url string
+	// alternate is the host:port of the API at the data address, or empty.
+	alternate string
+	http      *http.Client
 }
 
 // api returns the client for a server's API, creating it if necessary.
@@ -75,16 +80,21 @@ func (p *Clients) api(serverID string) (*peerClient, error) {
 func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 	serverID := s.GetMeta().GetId()
 	at := "https://" + net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort())))
+	alternate := multipath.HostPort(s.GetDataAddress(), s.GetApiPort())
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c := p.clients[serverID]; c != nil && c.url == at {
+	if c := p.clients[serverID]; c != nil && c.url == at && c.alternate == alternate {
 		return c
 	}
 	var protocols http.Protocols
 	protocols.SetHTTP2(true)
-	dialer := net.Dialer{Timeout: HandshakeTimeout}
-	c := &peerClient{url: at, http: &http.Client{Transport: client.WithCancellation(&http.Transport{
-		DialContext:         dialer.DialContext,
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, HandshakeTimeout)
+		defer cancel()
+		return p.paths.Dial(ctx, address, alternate)
+	}
+	c := &peerClient{url: at, alternate: alternate, http: &http.Client{Transport: client.WithCancellation(&http.Transport{
+		DialContext:         dial,
 		TLSClientConfig:     p.config(serverID),
 		TLSHandshakeTimeout: HandshakeTimeout,
 		IdleConnTimeout:     IdleTimeout,
@@ -174,24 +184,43 @@ func (p *Clients) AppsAt(s *argonv1.Server) argonv1connect.AppServiceClient {
 }
 
 // DialData connects to a server's data port, and negotiates the first of the protocols that the
-// server supports.
+// server supports. The connection stays on its address, and so survives a short outage of that
+// network.
 func (p *Clients) DialData(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error) {
+	return p.dialData(ctx, serverID, func(net.Conn, string, string) {}, protocols)
+}
+
+// DialReplica is like DialData for a caller that reconnects. The connection is aborted as soon as
+// only the server's other address responds.
+func (p *Clients) DialReplica(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error) {
+	return p.dialData(ctx, serverID, p.paths.Track, protocols)
+}
+
+// dialData implements DialData. If the server has two addresses, it passes the TCP connection to
+// track, which has the parameters of multipath.Monitor.Track.
+func (p *Clients) dialData(ctx context.Context, serverID string, track func(conn net.Conn, address, other string), protocols []string) (*tls.Conn, error) {
 	s := p.server(serverID)
 	if s == nil {
 		return nil, fmt.Errorf("server %s is not part of the cluster", serverID)
 	}
 	return p.links.connect(ctx, s, func(address string, timeout time.Duration) (*tls.Conn, error) {
-		return p.dialDataAt(ctx, s, address, timeout, protocols...)
+		at, other := multipath.HostPort(address, s.GetDataPort()), s.GetAddress()
+		if address == other {
+			other = s.GetDataAddress()
+		}
+		nc, err := (&net.Dialer{Timeout: timeout}).DialContext(ctx, "tcp", at)
+		if err != nil {
+			return nil, fmt.Errorf("dial data port of server %s: %w", s.GetMeta().GetName(), err)
+		}
+		if other != "" {
+			track(nc, at, multipath.HostPort(other, s.GetDataPort()))
+		}
+		return p.handshake(ctx, s, nc, protocols)
 	})
 }
 
-// dialDataAt is like DialData for one address, with the given connect timeout.
-func (p *Clients) dialDataAt(ctx context.Context, s *argonv1.Server, address string, timeout time.Duration, protocols ...string) (*tls.Conn, error) {
-	dialer := net.Dialer{Timeout: timeout}
-	nc, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(int(s.GetDataPort()))))
-	if err != nil {
-		return nil, fmt.Errorf("dial data port of server %s: %w", s.GetMeta().GetName(), err)
-	}
+// handshake starts TLS on a connection to a server's data port, and takes ownership of nc.
+func (p *Clients) handshake(ctx context.Context, s *argonv1.Server, nc net.Conn, protocols []string) (*tls.Conn, error) {
 	conn := tls.Client(cork.New(nc), p.config(s.GetMeta().GetId(), protocols...))
 	ctx, cancel := context.WithTimeout(ctx, HandshakeTimeout)
 	defer cancel()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 )
 
 // This file chooses between a server's main address and its data address, which is on a dedicated
@@ -25,6 +26,8 @@ const (
 // use.
 type dataLinks struct {
 	now func() time.Time
+	// failed is multipath.Monitor.Failed.
+	failed func(address, other string) bool
 
 	mu sync.Mutex
 	// skipUntil maps each unresponsive data address to the time until which it is skipped.
@@ -35,11 +38,18 @@ type dataLinks struct {
 // otherwise.
 func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(address string, timeout time.Duration) (*tls.Conn, error)) (*tls.Conn, error) {
 	link := s.GetDataAddress()
-	if link == "" || l.inBackoff(link) {
+	if link == "" {
 		return dial(s.GetAddress(), HandshakeTimeout)
+	}
+	if l.prefersMain(s) {
+		// If the main address is silent too, the data address may have recovered in the meantime.
+		if conn, err := dial(s.GetAddress(), linkTimeout); err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+			return conn, err
+		}
 	}
 	conn, err := dial(link, linkTimeout)
 	if err == nil {
+		l.markResponsive(link)
 		return conn, nil
 	}
 	refused := errors.Is(err, syscall.ECONNREFUSED) // A refusal is immediate, so it needs no backoff.
@@ -60,6 +70,19 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	}
 	_ = conn.Close()
 	return better, nil
+}
+
+// prefersMain reports whether a server's data address has failed recently, and its main address has
+// not.
+func (l *dataLinks) prefersMain(s *argonv1.Server) bool {
+	main, data := multipath.HostPort(s.GetAddress(), s.GetDataPort()), multipath.HostPort(s.GetDataAddress(), s.GetDataPort())
+	return !l.failed(main, data) && (l.failed(data, main) || l.inBackoff(s.GetDataAddress()))
+}
+
+func (l *dataLinks) markResponsive(address string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.skipUntil, address)
 }
 
 func (l *dataLinks) inBackoff(address string) bool {

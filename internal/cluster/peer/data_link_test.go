@@ -28,23 +28,32 @@ func TestDataLinks(t *testing.T) {
 	for _, tt := range []struct {
 		name, address string
 		steps         []step
+		// failed is the address that the monitor reports as failed, and silent is the address that
+		// stops responding after the first step.
+		failed, silent string
 	}{
-		{"none", "", []step{{0, nil, "ordinary"}}},
-		{"answers", "link", []step{{0, []error{nil}, "link"}, {0, []error{nil}, "link"}}},
+		{"none", "", []step{{0, nil, "ordinary"}}, "", ""},
+		{"answers", "link", []step{{0, []error{nil}, "link"}, {0, []error{nil}, "link"}}, "", ""},
 		{"unresponsive address is skipped for a while", "link", []step{
 			{0, []error{silent}, "link ordinary"},
 			{linkBackoff - 1, nil, "ordinary"},
 			{1, []error{nil}, "link"},
-		}},
+		}, "", ""},
 		{"refusing address is tried every time", "link", []step{
 			{0, []error{refused, refused}, "link ordinary link"},
 			{0, []error{nil}, "link"},
-		}},
-		{"starting server", "link", []step{{0, []error{refused, nil}, "link ordinary link"}}},
+		}, "", ""},
+		{"starting server", "link", []step{{0, []error{refused, nil}, "link ordinary link"}}, "", ""},
+		{"failed data address is skipped", "link", []step{{0, nil, "ordinary"}}, "link:0", ""},
+		{"main address fails during the backoff", "link", []step{
+			{0, []error{silent}, "link ordinary"},
+			{0, []error{nil}, "ordinary link"},
+			{0, []error{nil}, "link"},
+		}, "", "ordinary"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			now := time.Now()
-			l := &dataLinks{now: func() time.Time { return now }}
+			l := &dataLinks{now: func() time.Time { return now }, failed: func(address, _ string) bool { return address == tt.failed }}
 			s := &argonv1.Server{Address: "ordinary", DataAddress: tt.address, Roles: record.AllRoles()}
 			for i, step := range tt.steps {
 				now = now.Add(step.after)
@@ -53,6 +62,9 @@ func TestDataLinks(t *testing.T) {
 				answers := slices.Clone(step.link)
 				got, err := l.connect(t.Context(), s, func(address string, _ time.Duration) (*tls.Conn, error) {
 					tried = append(tried, address)
+					if i > 0 && address == tt.silent {
+						return nil, silent
+					}
 					if address == "link" {
 						err := answers[0]
 						if answers = answers[1:]; err != nil {

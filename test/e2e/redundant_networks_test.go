@@ -1,0 +1,154 @@
+package e2e_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// TestRedundantNetworks cuts the main network and the data network in turn, and checks that no
+// server's lease lapses and that the catalog and a volume stay writable. The cluster has three
+// voters and a confined server.
+func TestRedundantNetworks(t *testing.T) {
+	harness.NeedRoot(t)
+	c := harness.Up(t, devcluster.Options{Servers: 4, Netns: true, DataLink: true})
+	ctx, s, worker := t.Context(), c.S(1), c.S(4)
+	c.Argon(s, "server", "set", worker.Name, "--roles", "compute,store")
+	c.Eventually("the server has a confined certificate", func() bool {
+		return strings.Contains(logOf(t, worker), "renewed server certificate")
+	})
+	replaceDaemon(c, worker, (*devcluster.Server).Reload)
+	c.Argon(s, "volume", "create", "data", "--size", "64MiB", "--replicas", "3")
+	disk := connectVolume(c, s, "data")
+	defer disk.disconnect()
+	c.Healthy(s, "data")
+
+	faults := 0
+	// during injects a fault, and undoes it once the cluster has worked through it.
+	during := func(name string, set func(context.Context, bool) error) {
+		t.Helper()
+		before := leaseMargins(c)
+		must(t, set(ctx, false))
+		began := time.Now()
+		_, err := disk.WriteAt(make([]byte, 4096), 0)
+		must(t, err)
+		must(t, disk.Flush())
+		t.Logf("%s: the first write took %v", name, time.Since(began).Round(time.Millisecond))
+		checkLeasesHeld(c, name, before)
+		faults++
+		label := "fault" + strconv.Itoa(faults)
+		c.Argon(s, "server", "set", s.Name, "--label", label+"=yes")
+		for _, other := range c.Servers() {
+			c.Eventually(other.Name+" sees a catalog change", func() bool {
+				out, _ := other.Exec(ctx, "server", "show", s.Name)
+				return strings.Contains(out, label)
+			})
+		}
+		c.Healthy(s, "data")
+		must(t, set(ctx, true))
+		checkLeasesHeld(c, name+", repaired", leaseMargins(c))
+	}
+	during("main switch", c.SetMainSwitch)
+	// Each failure of the data switch moves the connections back to the main network.
+	for _, one := range c.Servers() {
+		during("data switch", c.SetDataSwitch)
+		during("main link of "+one.Name, func(ctx context.Context, up bool) error {
+			if up {
+				return one.Heal(ctx)
+			}
+			return one.Cut(ctx)
+		})
+	}
+
+	// Two of the three voters get their data addresses late. Without them there would be no quorum.
+	replaceDaemon(c, c.S(2), func(late *devcluster.Server) error {
+		must(t, late.AssignDataAddress(ctx, false))
+		return late.Reload()
+	})
+	must(t, c.S(2).AssignDataAddress(ctx, true))
+	for _, address := range []string{"none", c.S(3).DataAddress} {
+		replaceDaemon(c, c.S(3), func(changed *devcluster.Server) error {
+			c.Argon(s, "server", "set", changed.Name, "--data-address", address)
+			return nil
+		})
+	}
+	checkLeasesHeld(c, "restarts", leaseMargins(c))
+	during("main switch after late data addresses", c.SetMainSwitch)
+
+	// A daemon that starts during an outage finds the catalog through the addresses that it saved.
+	must(t, c.SetMainSwitch(ctx, false))
+	for _, one := range []*devcluster.Server{c.S(2), worker} {
+		replaceDaemon(c, one, (*devcluster.Server).Reload)
+	}
+	checkLeasesHeld(c, "restarts without the main network", leaseMargins(c))
+}
+
+// leaseMargin is a server's argon_lease_margin_seconds histogram, keyed by the buckets' bounds.
+type leaseMargin map[string]int
+
+// checkLeasesHeld waits until every server has renewed its lease for longer than the TTL, and fails
+// if a renewal came after the lease had lapsed.
+func checkLeasesHeld(c *harness.Cluster, fault string, before []leaseMargin) {
+	c.T.Helper()
+	const renewals = 8
+	for i, s := range c.Servers() {
+		var now leaseMargin
+		c.Eventually(fault+": "+s.Name+" renews its lease", func() bool {
+			now = leaseMarginOf(c, s)
+			return now["+Inf"] >= before[i]["+Inf"]+renewals
+		})
+		for _, bound := range []string{"0.5", "1", "1.5"} {
+			if n := now[bound] - before[i][bound]; n > 0 {
+				c.T.Logf("%s: %s renewed %d times with at most %s s left", fault, s.Name, n, bound)
+				break
+			}
+		}
+		if now["0"] > before[i]["0"] {
+			c.T.Fatalf("%s: the lease of %s lapsed", fault, s.Name)
+		}
+	}
+}
+
+func leaseMargins(c *harness.Cluster) (all []leaseMargin) {
+	c.T.Helper()
+	for _, s := range c.Servers() {
+		all = append(all, leaseMarginOf(c, s))
+	}
+	return all
+}
+
+func leaseMarginOf(c *harness.Cluster, s *devcluster.Server) leaseMargin {
+	c.T.Helper()
+	socket := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", client.SocketPath(s.Dir))
+	}}
+	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, "http://argon/metrics", nil)
+	must(c.T, err)
+	res, err := socket.RoundTrip(req)
+	must(c.T, err)
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	must(c.T, err)
+	margin := leaseMargin{}
+	for line := range strings.Lines(string(text)) {
+		var bound string
+		var count int
+		if _, err := fmt.Sscanf(line, "argon_lease_margin_seconds_bucket{le=%q} %d", &bound, &count); err == nil {
+			margin[bound] = count
+		}
+	}
+	if _, ok := margin["0"]; !ok {
+		c.T.Fatalf("%s exports no lease margin:\n%s", s.Name, text)
+	}
+	return margin
+}
