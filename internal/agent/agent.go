@@ -19,6 +19,8 @@ import (
 // are required.
 type Options struct {
 	ServerID string
+	// Identity is needed only by Leave and Arrive.
+	Identity shutdown.Run
 	Store    *catalog.Store
 	// View must be running.
 	View     *catalog.View
@@ -87,7 +89,7 @@ func New(o Options) *Agent {
 		Volumes: a.volumes, Ports: o.Ports, Networks: o.Networks, Dirs: o.Dirs, Seeds: o.Seeds,
 		Hypervisors: o.Hypervisors, Transport: o.Transport, StartLimit: o.StartLimit,
 	})
-	a.shutdown = shutdown.New(env, a.machines)
+	a.shutdown = shutdown.New(env, a.machines, o.Identity)
 	return a
 }
 

@@ -57,5 +57,5 @@ func (a *Agent) ReplicaFound(volumeID string, replicaID uint32) {
 // Leave prepares a graceful stop of the server. See shutdown.Coordinator.Leave.
 func (a *Agent) Leave(ctx context.Context, timeout time.Duration) { a.shutdown.Leave(ctx, timeout) }
 
-// Arrive undrains the server if Leave drained it before the last shutdown.
-func (a *Agent) Arrive(ctx context.Context) error { return a.shutdown.Undrain(ctx) }
+// Arrive records that the server has started. See shutdown.Coordinator.Arrive.
+func (a *Agent) Arrive(ctx context.Context) error { return a.shutdown.Arrive(ctx) }

@@ -1,11 +1,15 @@
 package agent
 
 import (
+	"context"
+	"sync"
 	"testing"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload"
 )
 
 // Server shutdown stops guests without changing their desired state, so the next daemon starts them
@@ -64,4 +68,40 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	if got, want := w.awaitEvent("server", "a", "unsafe-shutdown"), "the server is stopping although volume v has no in-sync replica on another active server"; got != want {
 		t.Errorf("event message = %q, want %q", got, want)
 	}
+}
+
+// A cluster shutdown stops a guest, even one that is migrating, and leaves its desired state and its
+// server unchanged. The guest starts again when the shutdown is over.
+func TestClusterShutdown(t *testing.T) {
+	w := newTestCluster(t, "a", "b")
+	w.create(2, "a", "b")
+	before := w.waitRunning(0)
+	set := func(s *argonv1.ClusterShutdown) {
+		t.Helper()
+		if _, err := w.store.ChangeCluster(t.Context(), func(c *argonv1.Cluster) { c.Shutdown = s }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	transferring := make(chan struct{})
+	began := sync.OnceFunc(func() { close(transferring) })
+	w.setTransfer(func(ctx context.Context, _ string) error {
+		began()
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	home := before.GetAssignment().GetServerId()
+	w.migrate(map[string]string{"a": "b", "b": "a"}[home])
+	<-transferring
+
+	set(&argonv1.ClusterShutdown{Phase: record.ShutdownStopping})
+	st := w.until("stopped", func(st *catalog.State) bool { return record.AtRest(st.Machines.Get("m")) })
+	m := st.Machines.Get("m")
+	if !record.ToRunHere(m) || m.GetAssignment().GetServerId() != home || m.GetStatus().GetReason() != workload.ShutdownReason {
+		t.Errorf("unexpected machine record: %v", m)
+	}
+	if v := st.Volumes.Get("v"); v.GetAttachment() != nil || !v.GetClean() {
+		t.Errorf("volume was not detached cleanly: %v", v)
+	}
+	set(nil)
+	w.until("running again", func(st *catalog.State) bool { return record.Running(st.Machines.Get("m")) })
 }

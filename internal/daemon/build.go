@@ -24,6 +24,7 @@ import (
 	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/agent/serverstatus"
+	"github.com/argon-cluster/argon/internal/agent/shutdown"
 	"github.com/argon-cluster/argon/internal/agent/storage"
 	"github.com/argon-cluster/argon/internal/agent/transport"
 	"github.com/argon-cluster/argon/internal/app/bus"
@@ -162,6 +163,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.transport = s.newTransport(m)
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
+		Identity:    shutdown.Run{DaemonID: s.member.Lease.RunID, StartID: s.startID},
 		Volumes:     volumes,
 		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
 		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served)),

@@ -59,6 +59,8 @@ type Options struct {
 	// NoOutboundReason explains why guests have no outbound network access. It is empty if they
 	// have access.
 	NoOutboundReason string
+	// startID identifies the supervisor process, which outlives daemon restarts.
+	startID string
 	// smallCluster is the largest cluster size at which every server holds the whole catalog. Zero
 	// selects the default.
 	smallCluster int

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
@@ -42,6 +44,9 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	}
 	if err != nil {
 		return err
+	}
+	if o.startID, err = host.ProcessID(os.Getppid()); err != nil {
+		return fmt.Errorf("identify supervisor: %w", err)
 	}
 	about, err := g.About(ctx)
 	if err != nil {

@@ -335,7 +335,7 @@ func portsOf(m *argonv1.Machine) []string {
 // stop timeout, even if pressing the button keeps failing. A paused guest is resumed first so that
 // it can shut down.
 func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
-	gracePeriod := stopTimeout(m)
+	gracePeriod := record.StopTimeout(m)
 	switch {
 	case m.GetRun().GetForceStop(), neverRan(g):
 		return kill
@@ -353,14 +353,6 @@ func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
 	return noMachineStep
 }
 
-// stopTimeout returns how long a machine's guest has to shut down.
-func stopTimeout(m *argonv1.Machine) time.Duration {
-	if d := m.GetSpec().GetStopTimeout().AsDuration(); d > 0 {
-		return d
-	}
-	return defaultStopTimeout
-}
-
 // noteStop records when a stop was first requested. If the request is withdrawn and the guest has
 // not shut down within the stop timeout, noteStop clears the recorded power button press, so that a
 // later poweroff is treated as initiated by the guest.
@@ -372,7 +364,7 @@ func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
 	case !stops:
 		g.stop.since = time.Time{}
 	}
-	if record.ToRunHere(m) && !g.stop.pressedAt.IsZero() && now.Sub(g.stop.pressedAt) >= stopTimeout(m) {
+	if record.ToRunHere(m) && !g.stop.pressedAt.IsZero() && now.Sub(g.stop.pressedAt) >= record.StopTimeout(m) {
 		g.stop.pressedAt, g.stop.pressedAgain = time.Time{}, false
 	}
 }

@@ -72,7 +72,8 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 		p.plan.ResetBackoff(key)
 	}
 	seen := p.observeMachine(key, m, local)
-	if o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed); ok && rc.differs(o, m, p.plan.Now) {
+	o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed)
+	if o = explainShutdown(o, p.plan.State.Cluster, m); ok && rc.differs(o, m, p.plan.Now) {
 		name := p.serverName()
 		p.plan.Add("status/"+id, reconcile.Job{Step: fmt.Sprint(o), Run: func(ctx context.Context) error { return rc.report(ctx, m, name, o) }})
 	}
@@ -230,7 +231,7 @@ func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) 
 func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
 	var old *argonv1.MachineStatus
 	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
-		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() || record.DesiredHere(m) != record.DesiredHere(seen) ||
+		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() || desiredHere(rc.View.State().Cluster, m) != record.DesiredHere(seen) ||
 			!proto.Equal(m.GetStatus(), seen.GetStatus()) {
 			return reconcile.ErrStale
 		}

@@ -26,14 +26,11 @@ func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
 // End unlocks the Reconciler.
 func (p *Pass) End() { p.rc.table.mu.Unlock() }
 
-// DesiredState returns the catalog state that all reconcilers must use in this pass. Until ShutDown
-// is called, that is st itself. Afterwards, it is a copy of st in which every machine on this
-// server has been asked to move off it.
+// DesiredState returns the catalog state that all reconcilers must use in this pass. Normally that
+// is st itself. During a cluster shutdown or after a call to ShutDown, it is a copy of st in which
+// the machines that must stop have been asked to move off this server.
 func (p *Pass) DesiredState(st *catalog.State) *catalog.State {
-	if p.rc.table.leaving {
-		return withMachinesOrderedOff(st, p.rc.ServerID)
-	}
-	return st
+	return withMachinesOrderedOff(st, p.rc.ServerID, p.rc.table.leaving)
 }
 
 // Guests describes the guests on this server for the volume reconciler.

@@ -12,8 +12,6 @@ import (
 )
 
 const (
-	// defaultStopTimeout is how long a guest has to power itself down.
-	defaultStopTimeout = 60 * time.Second
 	// longRun is how long a guest must run before its machine's count of consecutive crashes is
 	// reset.
 	longRun = time.Minute

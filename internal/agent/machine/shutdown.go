@@ -6,7 +6,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload"
 )
 
@@ -37,16 +40,39 @@ func (rc *Reconciler) ShutDown(ctx context.Context) {
 	}
 }
 
-// withMachinesOrderedOff returns a copy of the catalog in which every machine on the server has a
-// pending move request, so that its guest is stopped and no new one is started.
-func withMachinesOrderedOff(st *catalog.State, serverID string) *catalog.State {
+// withMachinesOrderedOff returns the catalog with a pending move request on each machine that must
+// not run on the server, so that its guest is stopped and no new one is started. These are the
+// machines that a cluster shutdown holds and, if leaving is set, all other machines. A migration is
+// left to finish unless the cluster is shutting down.
+func withMachinesOrderedOff(st *catalog.State, serverID string, leaving bool) *catalog.State {
+	if !leaving && st.Cluster.GetShutdown() == nil {
+		return st
+	}
 	next := st.Clone()
 	for m := range st.MachinesOn(serverID) {
-		if m.GetAssignment().GetServerId() == serverID && m.GetAssignment().GetMigration() == nil {
+		mayMigrate := m.GetAssignment().GetMigration() != nil && !record.ShuttingDown(st.Cluster)
+		if reconcile.AssignedTo(m, serverID) && (record.HeldByShutdown(st.Cluster, m) || leaving && !mayMigrate) {
 			m = proto.CloneOf(m)
 			workload.RequestMove(m.Assignment, time.Time{})
 			next.Machines.Put(m.GetMeta().GetId(), m)
 		}
 	}
 	return next
+}
+
+// explainShutdown adds the reason to the observation of a machine that a cluster shutdown stops.
+func explainShutdown(o observation, c *argonv1.Cluster, m *argonv1.Machine) observation {
+	if (o.state == stateStopping || o.state == stateStopped) && record.ToRun(m) && record.HeldByShutdown(c, m) {
+		o.reason = workload.ShutdownReason
+	}
+	return o
+}
+
+// desiredHere returns the desired state on this server of a machine record from the catalog, taking
+// a cluster shutdown into account.
+func desiredHere(c *argonv1.Cluster, m *argonv1.Machine) argonv1.DesiredState {
+	if record.ToRun(m) && record.HeldByShutdown(c, m) {
+		return argonv1.DesiredState_DESIRED_STATE_STOPPED
+	}
+	return record.DesiredHere(m)
 }

@@ -1,8 +1,11 @@
 package machine
 
 import (
+	"cmp"
 	"slices"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file rate-limits guest starts, so that a server that takes over forty machines does not boot
@@ -12,11 +15,13 @@ import (
 // kernel use a full CPU during their first seconds.
 const BootTime = 2 * time.Second
 
-// admitStarts returns the waiting machines that may start now, oldest first. The limit argument is
-// the maximum number of guests that may start within BootTime, or zero for no limit. The begun
-// argument holds the last start times of the machines that are not waiting.
-func admitStarts(waiting []string, begun []time.Time, limit int, now time.Time) []string {
+// admitStarts returns the waiting machines that may start now, highest priority first and then
+// oldest first. The limit argument is the maximum number of guests that may start within BootTime,
+// or zero for no limit. The begun argument holds the last start times of the machines that are not
+// waiting.
+func admitStarts(waiting []string, priority func(id string) int, begun []time.Time, limit int, now time.Time) []string {
 	waiting = slices.Sorted(slices.Values(waiting)) // IDs sort in creation order.
+	slices.SortStableFunc(waiting, func(a, b string) int { return cmp.Compare(priority(b), priority(a)) })
 	if limit == 0 {
 		return waiting
 	}
@@ -40,7 +45,8 @@ func (p *Pass) planStarts() {
 	for id := range p.starts {
 		waiting = append(waiting, id)
 	}
-	for _, id := range admitStarts(waiting, begun, p.rc.startLimit, p.plan.Now) {
+	priority := func(id string) int { return record.Priority(p.plan.State.Machines.Get(id)) }
+	for _, id := range admitStarts(waiting, priority, begun, p.rc.startLimit, p.plan.Now) {
 		p.rc.table.machines[id].lastStart = p.plan.Now
 		p.plan.Add("machine/"+id, p.starts[id])
 	}

@@ -29,7 +29,7 @@ func TestAdmitStarts(t *testing.T) {
 				others = append(others, at)
 			}
 			now := now
-			chosen := admitStarts(waiting, others, limit, now)
+			chosen := admitStarts(waiting, samePriority, others, limit, now)
 			for _, id := range chosen {
 				begun[id] = now
 			}
@@ -48,7 +48,16 @@ func TestAdmitStarts(t *testing.T) {
 			}
 		}
 	})
-	if got := admitStarts([]string{"b", "a"}, nil, 0, time.Now()); !slices.Equal(got, []string{"a", "b"}) {
+	if got := admitStarts([]string{"b", "a"}, samePriority, nil, 0, time.Now()); !slices.Equal(got, []string{"a", "b"}) {
 		t.Errorf("without a limit: %v", got)
+	}
+}
+
+func samePriority(string) int { return 0 }
+
+func TestAdmitStartsByPriority(t *testing.T) {
+	priority := func(id string) int { return map[string]int{"a": -1, "d": 1}[id] }
+	if got, want := admitStarts([]string{"a", "c", "b", "d"}, priority, nil, 2, time.Now()), []string{"d", "b"}; !slices.Equal(got, want) {
+		t.Errorf("admitted %v, want %v", got, want)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -28,11 +29,20 @@ type Guests interface {
 type Coordinator struct {
 	reconcile.Env
 	guests Guests
+	run    Run
+}
+
+// Run identifies the current run of this server.
+type Run struct {
+	// DaemonID is the run ID in the server's lease.
+	DaemonID string
+	// StartID is the value for Server.start_id.
+	StartID string
 }
 
 // New returns a Coordinator.
-func New(env reconcile.Env, guests Guests) *Coordinator {
-	return &Coordinator{Env: env, guests: guests}
+func New(env reconcile.Env, guests Guests, run Run) *Coordinator {
+	return &Coordinator{Env: env, guests: guests, run: run}
 }
 
 const (
@@ -56,32 +66,70 @@ const (
 // server have finished and another server has replaced it as a voter, and reports what will still
 // become unavailable.
 //
+// If all servers are stopping, or a cluster shutdown is in progress, nothing migrates and the guests
+// stop by priority. In any case, Leave waits for other stopping servers that depend on this one.
+//
 // A stop cannot be refused, so Leave stops waiting after timeout, and does not wait at all if
 // timeout is 0. The agent must be running.
 func (c *Coordinator) Leave(ctx context.Context, timeout time.Duration) {
-	st := c.View.State()
-	if timeout <= 0 || st == nil {
+	if timeout <= 0 || c.View.State() == nil {
 		return
 	}
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	moves := machinesOn(st, c.ServerID) > 0 && hasMoveTarget(st, c.ServerID)
-	announced := (moves || hasTemporaryRisk(st, c.ServerID)) && c.announceLeaving(ctx)
-	if announced && moves {
-		c.Log.Info("stopping: moving machines to other servers", "machines", machinesOn(st, c.ServerID))
-		// Reserve half of the time for shutting down the machines that do not move.
-		moving, cancel := context.WithTimeout(ctx, timeout/2)
-		awaitMoves(moving, c.View, c.ServerID, moveIdleTimeout)
-		cancel()
+	// Reserve half of the time for shutting down the machines that remain.
+	firstHalf, endFirstHalf := context.WithTimeout(ctx, timeout/2)
+	defer endFirstHalf()
+	// The steps of a drain use a context that ends when the whole cluster is shutting down.
+	draining, endDrain := context.WithCancel(ctx)
+	defer endDrain()
+
+	announced := c.announceStop(ctx, false)
+	watcher.Go(func() {
+		defer endDrain()
+		c.awaitClusterShutdown(ctx)
+	})
+	if announced {
+		c.awaitOtherStops(draining)
 	}
+	drained := !c.shuttingDown() && c.drain(draining, timeout/2)
+	c.awaitOrderedStop(firstHalf)
 	if n := machinesOn(c.View.State(), c.ServerID); n > 0 && ctx.Err() == nil {
 		c.Log.Info("stopping: shutting down remaining machines", "machines", n)
 		c.guests.ShutDown(ctx)
 	}
-	if announced {
-		c.awaitSafeShutdown(ctx)
+	if announced || stopping(c.View.State(), c.ServerID) { // A write that timed out may have taken effect.
+		c.awaitDetached(ctx)
+		c.announceStop(ctx, true)
 	}
-	c.reportShutdownRisks(ctx)
+	if drained {
+		c.awaitSafeShutdown(draining)
+	}
+	c.awaitDependents(ctx)
+	if !c.shuttingDown() {
+		c.reportShutdownRisks(ctx)
+	}
+}
+
+// drain requests a drain if one would help, and waits up to timeout for machines to move. It reports
+// whether the request was recorded.
+func (c *Coordinator) drain(ctx context.Context, timeout time.Duration) bool {
+	st := c.View.State()
+	moves := machinesOn(st, c.ServerID) > 0 && hasMoveTarget(st, c.ServerID)
+	// The drain also keeps the machines of other stopping servers from moving here.
+	needed := moves || hasTemporaryRisk(st, c.ServerID) || othersStopping(st, c.ServerID)
+	if !needed || !c.announceLeaving(ctx) {
+		return false
+	}
+	if moves {
+		c.Log.Info("stopping: moving machines to other servers", "machines", machinesOn(st, c.ServerID))
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		awaitMoves(ctx, c.View, c.ServerID, moveIdleTimeout)
+	}
+	return true
 }
 
 // announceLeaving requests a drain of this server that lasts until the server next starts. It
@@ -94,7 +142,7 @@ func (c *Coordinator) announceLeaving(ctx context.Context) bool {
 		r.Drain = &argonv1.Drain{Since: timestamppb.Now(), Parallel: leaveParallel, Leaving: true}
 		return nil
 	})
-	if err != nil {
+	if err != nil && ctx.Err() == nil {
 		c.Log.Warn("failed to announce shutdown to the cluster", "err", err)
 	}
 	return err == nil
@@ -106,20 +154,22 @@ func hasTemporaryRisk(st *catalog.State, serverID string) bool {
 }
 
 // awaitSafeShutdown waits until further waiting would not make the shutdown safer, or until ctx
-// ends. It also returns when the catalog stops answering, as it does when all servers are stopped
-// together.
+// ends. It also returns when the catalog stops answering.
 func (c *Coordinator) awaitSafeShutdown(ctx context.Context) {
 	for hasTemporaryRisk(c.View.State(), c.ServerID) {
-		bounded, cancel := context.WithTimeout(ctx, quorumTimeout)
-		err := c.View.Sync(bounded)
-		// Requests can fail immediately while the set of voters changes, so only a timeout means
-		// that quorum is lost.
-		silent := err != nil && bounded.Err() != nil
-		cancel()
-		if silent || backoff.Sleep(ctx, shutdownRiskPoll) != nil {
+		if c.catalogSilent(ctx, quorumTimeout) || backoff.Sleep(ctx, shutdownRiskPoll) != nil {
 			return
 		}
 	}
+}
+
+// catalogSilent reports whether the catalog fails to answer before the timeout or the end of ctx.
+// Requests can fail immediately while the set of voters changes, so only a timeout means that quorum
+// is lost.
+func (c *Coordinator) catalogSilent(ctx context.Context, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return c.View.Sync(ctx) != nil && ctx.Err() != nil
 }
 
 // reportShutdownRisks logs everything that will become unavailable when this server stops, and
@@ -140,29 +190,48 @@ func (c *Coordinator) reportShutdownRisks(ctx context.Context) {
 	c.Emit(ctx, record.ServerEvent(st.Servers.Get(c.ServerID), argonv1.Severity_SEVERITY_WARNING, "unsafe-shutdown", message))
 }
 
-// Undrain lifts the drain that Leave set. It is called after the server starts again.
-func (c *Coordinator) Undrain(ctx context.Context) error {
-	if !c.View.State().Servers.Get(c.ServerID).GetDrain().GetLeaving() {
-		return nil
-	}
+// Arrive withdraws the announcements that Leave made, and records that the server has started. Each
+// daemon calls it once. It retries until it succeeds or ctx ends.
+func (c *Coordinator) Arrive(ctx context.Context) error {
 	for {
-		err := c.mark(ctx, func(r *argonv1.Server) error {
-			if !r.GetDrain().GetLeaving() {
-				return catalog.ErrUnchanged
-			}
-			r.Drain = nil
-			return nil
-		})
+		err := c.recordArrival(ctx)
 		if err == nil {
 			return nil
 		}
-		c.Log.Warn("failed to lift the shutdown drain; retrying", "err", err)
-		select {
-		case <-time.After(markPause):
-		case <-ctx.Done():
+		if ctx.Err() == nil {
+			c.Log.Warn("failed to record the server's start; retrying", "err", err)
+		}
+		if backoff.Sleep(ctx, markPause) != nil {
 			return ctx.Err()
 		}
 	}
+}
+
+func (c *Coordinator) recordArrival(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, markTimeout)
+	defer cancel()
+	if err := c.View.Sync(ctx); err != nil {
+		return fmt.Errorf("read the catalog: %w", err)
+	}
+	return c.mark(ctx, func(r *argonv1.Server) error {
+		return arrive(r, c.run, c.View.State().Cluster.GetShutdown().GetId())
+	})
+}
+
+// arrive updates the record of a server whose daemon has started, or returns catalog.ErrUnchanged.
+// shutdownID identifies the cluster shutdown in progress, and is empty if there is none.
+func arrive(r *argonv1.Server, run Run, shutdownID string) error {
+	if r.GetStop() != nil && r.GetStop().GetRunId() == run.DaemonID {
+		return catalog.ErrUnchanged // This daemon is already stopping.
+	}
+	if r.GetStop() == nil && r.GetStartId() == run.StartID && !r.GetDrain().GetLeaving() {
+		return catalog.ErrUnchanged // Only the daemon has restarted.
+	}
+	if r.GetDrain().GetLeaving() {
+		r.Drain = nil
+	}
+	r.Stop, r.StartId, r.StartedDuringShutdown = nil, run.StartID, shutdownID
+	return nil
 }
 
 // mark updates this server's record.

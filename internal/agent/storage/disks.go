@@ -38,7 +38,7 @@ type DiskOptions struct {
 // OpenDisks opens a replica store on each disk. It fails only if the main disk cannot be opened;
 // other disks that fail are marked as lost.
 func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
-	boot, err := bootID()
+	boot, err := host.BootID()
 	if err != nil {
 		return nil, err
 	}

@@ -20,15 +20,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// bootID returns the kernel's boot ID.
-func bootID() (string, error) {
-	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return "", fmt.Errorf("read boot ID: %w", err)
-	}
-	return strings.TrimSpace(string(b)), nil
-}
-
 // Replicas gives the agent access to the replicas on this server's disks.
 type Replicas struct {
 	volume.Store

@@ -73,6 +73,7 @@ func StatusColumns(all []output.Column[*argonv1.ServerView]) []output.Column[*ar
 
 var statusFields = []output.Column[*argonv1.StatusResponse]{
 	{Name: "state", Value: statusState},
+	{Name: "shutdown", Value: statusShutdown},
 	{Name: "cluster", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetCluster().GetName()) }},
 	{Name: "server", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetServer().GetMeta().GetName()) }},
 	{Name: "leader", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(leaderName(s)) }},

@@ -20,6 +20,8 @@ const (
 	maxLeaveParallel = 64
 	// maxCapability is the highest capability value that a server may report.
 	maxCapability = 64
+	// maxRunID limits the length of the IDs with which a server reports its stop and start.
+	maxRunID = 128
 )
 
 // server lets the caller report facts about itself. Its name, labels, zone, roles, ports, etcd
@@ -37,7 +39,7 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 	if c.st.Cluster.GetHaPaused() != nil || !is.GetUnfenced() {
 		next.Unfenced = is.GetUnfenced()
 	}
-	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks, capabilities} {
+	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks, capabilities, stopAndStart} {
 		if err := rule(was, is, next); err != nil {
 			return err
 		}
@@ -64,6 +66,15 @@ func mayChangeDrain(was, is *argonv1.Drain) bool {
 		return was.GetLeaving() && is == nil
 	}
 	return is.GetLeaving() && !is.GetEvacuate() && !is.GetAllowDowntime() && is.GetParallel() <= maxLeaveParallel
+}
+
+// stopAndStart lets a server report that it is stopping or has started.
+func stopAndStart(_, is, next *argonv1.Server) error {
+	if max(proto.Size(is.GetStop()), len(is.GetStartId()), len(is.GetStartedDuringShutdown())) > maxRunID {
+		return denied("report a stop or start with an ID of more than %d bytes", maxRunID)
+	}
+	next.Stop, next.StartId, next.StartedDuringShutdown = is.GetStop(), is.GetStartId(), is.GetStartedDuringShutdown()
+	return nil
 }
 
 // addresses lets a server move to an address that no other server and no overlay network uses.

@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -48,6 +49,9 @@ func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machin
 func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 	if record.Healthy(m) || record.Leaving(m.GetAssignment()) || m.GetAssignment().GetServerId() == "" || m.GetStatus().GetEpoch() != m.GetAssignment().GetEpoch() {
 		return false // healthy, or the status describes an earlier assignment
+	}
+	if record.ShuttingDown(p.st.Cluster) || m.GetStatus().GetReason() == workload.ShutdownReason {
+		return false // stopped on purpose
 	}
 	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
 		return true

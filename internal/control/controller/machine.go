@@ -24,6 +24,9 @@ func (p *Planner) machine(m *argonv1.Machine) {
 		}
 		return
 	}
+	if p.waitsForShutdown(m) {
+		return
+	}
 	on := m.GetAssignment().GetServerId()
 	if on != "" && p.lost(on) {
 		if hold := machines.HoldOf(p.st, m); hold != machines.NoHold {
@@ -47,7 +50,9 @@ func (p *Planner) machine(m *argonv1.Machine) {
 	case workload.EndMove:
 		p.endMove(m)
 	case workload.Leave:
-		p.beginMove(m)
+		if p.st.Cluster.GetShutdown() == nil { // after a shutdown, servers first lift their own drains
+			p.beginMove(m)
+		}
 	case workload.Stay:
 	}
 }

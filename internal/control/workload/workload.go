@@ -11,6 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
+// ShutdownReason is the status reason of a workload that a cluster shutdown keeps stopped.
+const ShutdownReason = "cluster shutdown"
+
 // Desired is the part of a workload's desired state that affects its placement.
 type Desired uint8
 

@@ -46,6 +46,9 @@ func Enabled(st *catalog.State) bool {
 // WaitReason returns a one-line reason why rebalancing must wait, or "" if it may proceed. lost
 // maps each lost server to the time it was lost.
 func WaitReason(st *catalog.State, now time.Time, lost map[string]time.Time) string {
+	if st.Cluster.GetShutdown() != nil {
+		return "a cluster shutdown is in progress"
+	}
 	if from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours()); err == nil && from != to && st.Cluster.GetRebalanceRequested() == nil {
 		if h := now.UTC().Hour(); (h-from+24)%24 >= (to-from+24)%24 {
 			return fmt.Sprintf("the rebalancing window opens at %d:00 UTC", from)
