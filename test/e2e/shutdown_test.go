@@ -55,8 +55,8 @@ func TestClusterShutdown(t *testing.T) {
 	onAll(func(s *devcluster.Server) error { return s.Stop(t.Context()) })
 	powerOn(3)
 
-	cycle := []string{"low-1 instance-stopped", "high-1 instance-stopped", "high-1 instance-started", "low-1 instance-started"}
-	want := slices.Concat([]string{"low-1 instance-started", "high-1 instance-started"}, cycle, cycle)
+	cycle := []string{"low instance-stopped", "high instance-stopped", "high instance-started", "low instance-started"}
+	want := slices.Concat([]string{"low instance-started", "high instance-started"}, cycle, cycle)
 	var got []string
 	c.Eventually("all events are recorded", func() bool {
 		res, err := client.Call(t.Context(), c.API(s).Events.ListEvents, &argonv1.ListEventsRequest{Kind: "instance"})

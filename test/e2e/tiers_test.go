@@ -33,6 +33,8 @@ var quickTier = []string{
 var longTier = []string{
 	// Installers and whole operating systems.
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
+	// Two power cycles of a whole cluster.
+	"TestClusterShutdown",
 	// Servers nested in an emulated machine.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestCgroupV2Only",
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many

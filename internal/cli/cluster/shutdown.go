@@ -169,9 +169,6 @@ func describeShutdown(p *argonv1.ShutdownProgress) string {
 }
 
 func statusShutdown(s *argonv1.StatusResponse) output.Cell {
-	if s.GetShutdown() == nil {
-		return output.Plain("")
-	}
 	text := describeShutdown(s.GetShutdown())
 	if s.GetShutdown().GetPhase() != record.ShutdownStarting {
 		text += " (undo with `argon cluster shutdown --cancel`)"

@@ -44,7 +44,11 @@ func NewStatusCommand(sess *session.Session) *cobra.Command {
 
 func printStatus(sess *session.Session, s *argonv1.StatusResponse) error {
 	sheet := output.NewSheet(sess.Out)
-	if err := output.WriteFields(sheet, s, statusFields); err != nil {
+	fields := statusFields
+	if s.GetShutdown() != nil {
+		fields = slices.Insert(slices.Clone(fields), 1, output.Column[*argonv1.StatusResponse]{Name: "shutdown", Value: statusShutdown})
+	}
+	if err := output.WriteFields(sheet, s, fields); err != nil {
 		return err
 	}
 	if len(s.GetServers()) > 0 {
@@ -73,7 +77,6 @@ func StatusColumns(all []output.Column[*argonv1.ServerView]) []output.Column[*ar
 
 var statusFields = []output.Column[*argonv1.StatusResponse]{
 	{Name: "state", Value: statusState},
-	{Name: "shutdown", Value: statusShutdown},
 	{Name: "cluster", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetCluster().GetName()) }},
 	{Name: "server", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetServer().GetMeta().GetName()) }},
 	{Name: "leader", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(leaderName(s)) }},
