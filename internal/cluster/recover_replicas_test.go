@@ -74,7 +74,7 @@ func (m *mirroredVolume) Dial(_ context.Context, _ *argonv1.Volume, r *argonv1.R
 	if m.unreachable.Load() == r.GetId() {
 		return nil, wire.Info{}, errors.New("unreachable")
 	}
-	session, info, err := m.replicas[r.GetId()].Seal(epoch)
+	session, info, err := m.replicas[r.GetId()].Seal(epoch, "s")
 	if err != nil {
 		return nil, wire.Info{}, err
 	}
@@ -129,7 +129,7 @@ func (m *mirroredVolume) detach() {
 // session replaces the replica's session with a new one in the same epoch.
 func (m *mirroredVolume) session(id uint32) *replica.Session {
 	m.t.Helper()
-	session, _, err := m.replicas[id].Seal(m.replicas[id].Info().SealedEpoch)
+	session, _, err := m.replicas[id].Seal(m.replicas[id].Info().SealedEpoch, "s")
 	mustSucceed(m.t, err)
 	return session
 }

@@ -40,7 +40,7 @@ func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 			return errorOf(mirror.Take(v, volume.Primary{ServerID: s.member.ID()}, time.Now()))
 		})
 		mustSucceed(t, err)
-		session, _, err := r.Seal(v.GetEpoch())
+		session, _, err := r.Seal(v.GetEpoch(), "s")
 		mustSucceed(t, err)
 		data := bytes.Repeat([]byte{byte(restores + 1)}, size)
 		mustSucceed(t, session.WriteAt(data, 0, v.GetGeneration(), true))

@@ -129,6 +129,10 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	}
 	m.disks, err = storage.OpenDisks(ctx, storage.DiskOptions{
 		Host: s.disks, ClusterID: clusterID, Server: own, LocalDir: localDir, ImagePath: m.images.Path, Log: s.Log,
+		Promises: &replica.PromiseOptions{
+			FS: layer.OS{}, Dir: filepath.Dir(s.paths.nbd("x")), Now: boottime.Now,
+			Limit: func() time.Duration { return record.Lease(m.view.State().Cluster.GetSettings()) }, // The view is loaded by the time a replica is sealed.
+		},
 	})
 	if err != nil {
 		return nil, err
@@ -140,7 +144,10 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	served := metrics.NewVolumes(m.view.State)
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{
-		ServerID: id, ClusterID: clusterID, Replicas: m.replicas, Connect: m.peers.DialReplica,
+		ServerID: id, ClusterID: clusterID, Replicas: m.replicas,
+		Connect: func(ctx context.Context, serverID, protocol string) (net.Conn, error) {
+			return m.peers.DialReplica(ctx, serverID, protocol)
+		},
 		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Group: meeting, Note: storage.Notes(m.events, m.view), Log: s.Log,
 		Servers: func() int { return m.view.State().Servers.Len() }, // The view is loaded by the time a volume is attached.
 	}
@@ -312,6 +319,11 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 		transport.ALPN: m.transport.Serve,
 		network.ALPN:   func(ctx context.Context, conn *tls.Conn, _ string) { m.ports.ServeTunnel(ctx, conn) },
 		wire.Protocol:  replicas,
+		wire.PromiseProtocol: func(ctx context.Context, conn *tls.Conn, serverID string) {
+			if err := m.mirror.ServePromises(ctx, conn, serverID); err != nil {
+				s.Log.Debug("promise connection from a volume's primary closed", "server", serverID, "err", err)
+			}
+		},
 		bus.ALPN: func(ctx context.Context, conn *tls.Conn, serverID string) {
 			if err := m.apps.ServeTunnel(ctx, conn, serverID); err != nil {
 				s.Log.Debug("NATS tunnel ended", "server", serverID, "err", err)
@@ -319,7 +331,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 		},
 	}
 	return dataport.New(dataport.Options{
-		TLS:  s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, network.ALPN, transport.ALPN, bus.ALPN),
+		TLS:  s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, wire.PromiseProtocol, network.ALPN, transport.ALPN, bus.ALPN),
 		View: m.view, Pending: s.member.Pending(), Handlers: serve, Log: s.Log,
 	})
 }

@@ -101,7 +101,7 @@ func TestReplicaErrorFailsDisk(t *testing.T) {
 		r, err := store.Get("v", 1)
 		must(err)
 		fails = true
-		if _, _, err := r.Seal(1); err == nil || (d.Disks()[0].GetProblem() == "") != only {
+		if _, _, err := r.Seal(1, "s"); err == nil || (d.Disks()[0].GetProblem() == "") != only {
 			t.Errorf("with %s, after %v: %v", list, err, d.Disks()[0])
 		}
 		_ = store.Close() // the store has failed

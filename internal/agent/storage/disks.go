@@ -32,7 +32,9 @@ type DiskOptions struct {
 	LocalDir string
 	// ImagePath returns the path of a base image.
 	ImagePath func(imageID string) string
-	Log       *slog.Logger
+	// Promises enables the replicas' promises. It may be nil.
+	Promises *replica.PromiseOptions
+	Log      *slog.Logger
 }
 
 // OpenDisks opens a replica store on each disk. It fails only if the main disk cannot be opened;
@@ -44,7 +46,7 @@ func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
 	}
 	d := &Disks{host: o.Host, options: replica.Options{
 		FS: layer.OS{}, Other: o.LocalDir, ClusterID: o.ClusterID, BootID: boot,
-		ReserveBytes: host.ReservedBytes, Images: o.ImagePath, InitialIncarnation: randomIncarnation, Log: o.Log,
+		ReserveBytes: host.ReservedBytes, Images: o.ImagePath, InitialIncarnation: randomIncarnation, Promises: o.Promises, Log: o.Log,
 	}}
 	o.Host.Claim(ctx, disks.Owner{ClusterID: o.ClusterID, ServerID: o.Server.GetMeta().GetId()}, o.Server.GetDisks())
 	all := o.Host.All()

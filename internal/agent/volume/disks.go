@@ -53,6 +53,10 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 	switch st := v.attachment.Status(); {
 	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_FULL:
 		return DiskState{Held: true, Full: true, WaitReason: fmt.Sprintf("volume %s is full: %s", name, st.GetDetail())}
+	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED:
+		// An ending attachment closes Ready before Done, even if it never sealed a replica. A guest
+		// must not start on it, because the previous primary may still hold promises.
+		return DiskState{Held: true, WaitReason: fmt.Sprintf("volume %s: %v", name, errEnded)}
 	case st.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_WAITING || !chans.IsClosed(v.attachment.Ready()):
 		return DiskState{Held: true, WaitReason: fmt.Sprintf("volume %s is waiting %s", name, st.GetDetail())}
 	}

@@ -28,7 +28,7 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 	must(t, err)
 	r, err := store.Get("V", 1)
 	must(t, err)
-	s, _, err := r.Seal(1)
+	s, _, err := r.Seal(1, "s")
 	must(t, err)
 	want := make([]byte, size)
 	write := func(off int, text string, generation uint64) {

@@ -226,6 +226,16 @@ func (a *attachment) Err() error {
 	return a.err
 }
 
+// Promise implements volume.Promiser. No other server can attach a local volume.
+func (a *attachment) Promise(context.Context, time.Duration) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.ended {
+		return fmt.Errorf("request promises for volume %s: %w", a.name, volume.ErrClosed)
+	}
+	return nil
+}
+
 // Status implements volume.Attachment.
 func (a *attachment) Status() *argonv1.VolumeStatus {
 	a.mu.Lock()

@@ -57,6 +57,7 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 			return replica.Access{}, fmt.Errorf("look up the attachment of volume %s: %w: %w", g.VolumeID, replica.ErrDenied, err)
 		}
 		access, err := accessTo(v, peer, g.Epoch)
+		access.ServerID = peer.ServerID
 		if !peer.MayInspect {
 			access.CheckSize = func(size int64) error { return s.checkSize(ctx, g.VolumeID, size) }
 			budget, _ := s.budgets.LoadOrStore(peer.ServerID, semaphore.NewWeighted(confinedMemory))
@@ -71,6 +72,12 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 		}
 		return access, err
 	})
+}
+
+// ServePromises serves a connection on which another server requests promises, and closes the
+// connection on return.
+func (s *Store) ServePromises(ctx context.Context, nc net.Conn, serverID string) error {
+	return replica.ServePromises(ctx, nc, s.Replicas, serverID)
 }
 
 // accessTo returns what a peer that claims an epoch may do with the volume's replicas.

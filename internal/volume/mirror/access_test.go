@@ -125,7 +125,7 @@ func TestReplicaAccess(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			g := newGuardedReplica(t, tt.view, tt.catalog)
-			if _, _, err := g.replica.Seal(tt.sealed); err != nil {
+			if _, _, err := g.replica.Seal(tt.sealed, "s"); err != nil {
 				t.Fatal(err)
 			}
 			nc := g.connect(tt.peer)

@@ -19,7 +19,8 @@ import (
 // Catalog stores the volume records.
 type Catalog interface {
 	// UpdateVolume applies change to the record with compare-and-swap, retrying on conflict, and
-	// returns the record as written. An error from change is returned unwrapped.
+	// returns the record as written. An error from change is returned unwrapped. Nothing is written
+	// before change has been called.
 	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
 	// GetVolume returns the latest record, using a quorum read.
 	GetVolume(ctx context.Context, id string) (*argonv1.Volume, error)
@@ -77,6 +78,8 @@ type Options struct {
 	Catalog Catalog
 	View    View
 	Dialer  Dialer
+	// Promise asks a replica for a promise. If it is nil, Attachment.Promise fails.
+	Promise PromiseFunc
 	Config  Config
 	// RollEvery, if not nil, overrides Config.RollEvery. It is called again whenever a new
 	// generation starts, because the cluster may have grown.
@@ -100,8 +103,12 @@ type Group interface {
 // tick is the interval between calls to Core.Tick while the Core has work in progress.
 const tick = 100 * time.Millisecond
 
-// proposeBackoff is the backoff between attempts to update the record.
-var proposeBackoff = backoff.Exponential{Initial: tick, Max: 2 * time.Second}
+// proposeBackoff is the backoff between attempts to update the record. blockedBackoff replaces it
+// while writes are waiting for the update.
+var (
+	proposeBackoff = backoff.Exponential{Initial: tick, Max: 2 * time.Second}
+	blockedBackoff = backoff.Exponential{Initial: tick, Max: 400 * time.Millisecond}
+)
 
 // ErrAbandoned is the error of an attachment that ended uncleanly.
 var ErrAbandoned = errors.New("volume attachment was abandoned without a clean detach")
@@ -135,7 +142,7 @@ type Attachment struct {
 	ticks *time.Ticker
 	idle  bool
 
-	proposals chan Proposal
+	proposals chan struct{} // signals that the Core has a proposal
 	last      chan []Effect // receives the final effects, once
 	done      chan struct{}
 }
@@ -171,7 +178,7 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 		seen:      v.GetMeta().GetRevision(),
 		ready:     make(chan struct{}),
 		ticks:     time.NewTicker(tick),
-		proposals: make(chan Proposal, 1),
+		proposals: make(chan struct{}, 1),
 		last:      make(chan []Effect, 1),
 		done:      make(chan struct{}),
 	}
@@ -318,7 +325,7 @@ func (a *Attachment) execute(e Effect) {
 		<-a.slots
 		e.Complete.Done(e.Err)
 	case e.Propose != nil:
-		a.proposals <- *e.Propose
+		a.proposals <- struct{}{}
 	case e.Dial:
 		a.dial(e.Peer)
 	case e.Hangup, e.Drop:
@@ -391,17 +398,20 @@ func (a *Attachment) proposeLoop() {
 	defer a.wg.Done()
 	for {
 		select {
-		case p := <-a.proposals:
-			a.propose(p)
+		case <-a.proposals:
+			a.propose()
 		case <-a.ctx.Done():
 			return
 		}
 	}
 }
 
-func (a *Attachment) propose(p Proposal) {
+func (a *Attachment) propose() {
 	for failures := 1; ; failures++ {
 		v, err := a.opts.Catalog.UpdateVolume(a.ctx, a.opts.VolumeID, func(v *argonv1.Volume) error {
+			a.mu.Lock()
+			p := a.core.SendProposal()
+			a.mu.Unlock()
 			return Apply(v, p, time.Now())
 		})
 		switch {
@@ -418,11 +428,22 @@ func (a *Attachment) propose(p Proposal) {
 			a.run(func(now time.Duration) []Effect { return a.core.Deposed(now, err) })
 			return
 		}
-		a.log.Warn("catalog update failed; writes that need an in-sync set change are blocked", "err", err)
-		if proposeBackoff.Wait(a.ctx, failures) != nil {
+		if failures == 1 {
+			a.log.Warn("catalog update failed; writes that need an in-sync set change are blocked", "err", err)
+		}
+		if a.retryBackoff().Wait(a.ctx, failures) != nil {
 			return
 		}
 	}
+}
+
+func (a *Attachment) retryBackoff() backoff.Exponential {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.core.anyLeaving() {
+		return blockedBackoff
+	}
+	return proposeBackoff
 }
 
 // watchLoop delivers clock ticks and catalog changes to the core.

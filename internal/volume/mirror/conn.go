@@ -31,6 +31,8 @@ type replicaConn struct {
 	// session is the ID that the replica assigned to the session. It is 0 if this server is allowed
 	// only to seal the replica, in which case the replica closes the connection after sealing.
 	session uint64
+	// closeWhenIdle makes an unused connection close itself. It is set before start.
+	closeWhenIdle bool
 	// load is the total data size of the outstanding messages, in bytes.
 	load atomic.Int64
 
@@ -62,10 +64,7 @@ type replicaConn struct {
 // is not 0. ctx bounds the handshake.
 func newReplicaConn(ctx context.Context, nc net.Conn, g wire.Greeting, session uint64) (*replicaConn, wire.Info, error) {
 	stop := context.AfterFunc(ctx, func() { _ = nc.SetDeadline(time.Unix(1, 0)) })
-	l := &replicaConn{
-		session: session, nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), done: make(chan struct{}), written: make(chan struct{}),
-		queue: make(chan *Message, localQueue), pending: map[uint64]*Message{},
-	}
+	l := wrapConn(nc, session)
 	info, err := l.hello(g)
 	if !stop() && err == nil {
 		err = ctx.Err()
@@ -73,10 +72,22 @@ func newReplicaConn(ctx context.Context, nc net.Conn, g wire.Greeting, session u
 	if err != nil {
 		return nil, wire.Info{}, errors.Join(err, nc.Close())
 	}
+	l.start()
+	return l, info, nil
+}
+
+// wrapConn takes ownership of nc. The connection carries messages once it has been started.
+func wrapConn(nc net.Conn, session uint64) *replicaConn {
+	return &replicaConn{
+		session: session, nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), done: make(chan struct{}), written: make(chan struct{}),
+		queue: make(chan *Message, localQueue), pending: map[uint64]*Message{},
+	}
+}
+
+func (l *replicaConn) start() {
 	l.used, l.pings = true, time.NewTicker(pingEvery)
 	l.wg.Go(l.write)
 	l.wg.Go(l.read)
-	return l, info, nil
 }
 
 func (l *replicaConn) hello(g wire.Greeting) (wire.Info, error) {
@@ -101,7 +112,9 @@ func (l *replicaConn) hello(g wire.Greeting) (wire.Info, error) {
 		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, h.Err(answer))
 	}
 	l.session = h.Base
-	return wire.ParseInfo(answer)
+	info, err := wire.ParseInfo(answer)
+	info.Promised = time.Duration(h.Generation)
+	return info, err
 }
 
 // maxInlinePending is the number of outstanding messages below which the caller writes the next one
@@ -190,10 +203,12 @@ func (l *replicaConn) write() {
 			}
 			l.sendAll(m)
 		case <-l.pings.C:
-			if l.tryIdle() {
-				continue
+			switch {
+			case !l.tryIdle():
+				l.sendAll(ping())
+			case l.closeWhenIdle:
+				l.fail(net.ErrClosed)
 			}
-			l.sendAll(ping())
 		}
 	}
 }

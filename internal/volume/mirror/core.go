@@ -82,6 +82,7 @@ const (
 	BreakSumUnflushed                           // record checksums of unflushed data
 	BreakFlushSkipped                           // I1: acknowledge every flush without sending it
 	BreakFlushCoversAll                         // I1: assume that a flush covers in-flight writes
+	BreakJoinUnpromised                         // I10: let a replica join the set during a promise that it has not made
 )
 
 // DefaultConfig returns the production settings.
@@ -120,6 +121,7 @@ const (
 //
 // Invariants:
 //   - A request completes only when every replica in requiredMask has responded to it (I1).
+//   - A replica is proposed for the set only if it was asked for every unexpired promise (I10).
 //   - A replica leaves requiredMask only after a proposal without it was committed (I3), or if it
 //     was never in the set.
 //   - Two in-flight operations overlap only if both are reads (I6).
@@ -151,8 +153,13 @@ type Core struct {
 	// lastRequest is the time of the last client request, or 0 if there was none.
 	lastRequest time.Duration
 
+	// promisedUntil is when the last promise that this server may rely on expires.
+	promisedUntil time.Duration
+
 	proposed     *Proposal
-	barrier      *op // flush of the remaining members that must finish before a replica leaves the set; nil until started
+	proposedAt   time.Duration
+	proposalSent bool // the catalog may have applied the proposal
+	barrier      *op  // flush of the remaining members that must finish before a replica leaves the set; nil until started
 	flushed      bool
 	timeout      time.Duration // deadline for more replicas to respond during attach; 0 until the first one responds
 	closeFlushed bool          // while closing: everything has been flushed
@@ -224,6 +231,9 @@ func (c *Core) event(now time.Duration, step func()) []Effect {
 	}
 	if c.phase == opening {
 		c.tryOpen()
+	}
+	if c.phase == serving {
+		c.reinstate()
 	}
 	if c.phase == settling || c.phase == serving || c.phase == closing {
 		c.evictMembers()

@@ -27,7 +27,8 @@ type Effect struct {
 	Err      error
 
 	// Propose asks the caller to apply a change to the volume's record, and then to call
-	// Core.Committed or Core.Deposed.
+	// Core.Committed or Core.Deposed. The caller must get the change from Core.SendProposal, because
+	// the Core can still amend it.
 	Propose *Proposal
 
 	// Meet asks the caller to wait for the other volumes of a group snapshot, and to call Core.Met

@@ -212,6 +212,7 @@ func (c *Core) PeerUp(now time.Duration, id uint32, session uint64, info wire.In
 			c.down(p)
 		}
 		p.session, p.info, p.closing, p.outstanding, p.lastHeard = session, info, false, 0, c.now
+		c.notePromise(c.now, info.Promised) // made to an earlier attachment on this server
 		if p.removed {
 			c.hangUp(p)
 			return
@@ -373,7 +374,7 @@ func (c *Core) evictMembers() {
 		if (p.lost || away) && c.otherHealthy(p) {
 			reason := p.reason
 			if !p.lost {
-				reason = "unreachable"
+				reason = unreachable
 			}
 			c.leave(p, reason)
 			continue

@@ -82,7 +82,7 @@ func (c *Core) propose(p Proposal) {
 	if c.rollback.flushed {
 		p.RolledBack = c.volume.GetRollbackTo()
 	}
-	c.proposed = &p
+	c.proposed, c.proposedAt, c.proposalSent = &p, c.now, false
 	c.emit(Effect{Propose: &p})
 }
 

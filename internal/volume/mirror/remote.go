@@ -20,6 +20,7 @@ type Remote struct {
 	ExtraConns int
 
 	pinger idlePinger
+	redial redialer
 }
 
 // ExtraConnsFor returns the value of Remote.ExtraConns for the given number of CPU cores. Extra
@@ -66,7 +67,7 @@ func (r *Remote) Link(ctx context.Context, g wire.Greeting) (Link, wire.Info, er
 }
 
 func (l *remoteLink) open(ctx context.Context, session uint64) (*replicaConn, wire.Info, error) {
-	nc, err := l.remote.Connect(ctx)
+	nc, err := l.remote.redial.dial(ctx, l.remote.Connect)
 	if err != nil {
 		return nil, wire.Info{}, err
 	}

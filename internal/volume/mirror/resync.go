@@ -59,6 +59,8 @@ type resyncState struct {
 	// ending is true while the resync performs its final steps, after the last chunk has been
 	// copied.
 	ending bool
+	// joinAfter is when the promises expire for which the replica was not asked.
+	joinAfter time.Duration
 }
 
 // startBase returns the generation to send with BeginSync, from which changes will be copied. A
@@ -383,6 +385,7 @@ func (c *Core) chunkDone(o *op, startedAt time.Duration) {
 func (c *Core) copyDone(p *peer) {
 	if p.role == syncing {
 		p.role, p.copy.mark, p.copy.ending = joining, c.nextID, false
+		p.copy.joinAfter = c.promisedUntil
 		c.tryJoin(p)
 		return
 	}
@@ -429,9 +432,10 @@ func (c *Core) resyncProgress(p *peer, generation uint64) (f fact, ok bool) {
 
 // tryJoin ends a resync so that the replica can join the in-sync set. It first waits for all
 // requests that were sent before the copy finished, because the resync's final flush must cover
-// them.
+// them. It also waits for the promises that the replica has not made, because another server could
+// take the volume over by sealing this replica (I10).
 func (c *Core) tryJoin(p *peer) {
-	if p.copy.ending || p.caughtUp {
+	if p.copy.ending || p.caughtUp || c.now < p.copy.joinAfter {
 		return
 	}
 	for _, o := range c.inflight {

@@ -126,10 +126,13 @@ func (r *runner) run() {
 	defer r.a.wg.Done()
 	defer close(r.done)
 	for failures := 1; r.ctx.Err() == nil; failures++ {
+		began := time.Now()
 		if r.connect() {
-			failures = 1
+			failures, began = 1, time.Now()
 		}
-		_ = dialPauses.Wait(r.ctx, failures)
+		// A failed attempt counts towards the pause. There is then no gap between attempts that wait
+		// for an unreachable server or for a promise to expire.
+		_ = backoff.Sleep(r.ctx, dialPauses.After(failures)-time.Since(began))
 	}
 }
 

@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"net"
@@ -23,7 +22,7 @@ type Store struct {
 	ServerID, ClusterID string
 	Replicas            replica.Manager
 	// Connect dials another server's data port.
-	Connect func(ctx context.Context, serverID string, protocols ...string) (*tls.Conn, error)
+	Connect func(ctx context.Context, serverID, protocol string) (net.Conn, error)
 	Catalog Catalog
 	View    View
 	// Servers returns the number of servers in the cluster, which determines the generation roll
@@ -35,14 +34,17 @@ type Store struct {
 	Note func(volumeID string, n volume.Note)
 	Log  *slog.Logger
 
-	remotes sync.Map // *Remote by server ID
-	budgets sync.Map // *semaphore.Weighted by the ID of a confined server
+	remotes   sync.Map // *Remote by server ID
+	promisers sync.Map // *promiseClient by server ID
+	budgets   sync.Map // *semaphore.Weighted by the ID of a confined server
 }
 
 var (
 	_ volume.Store   = (*Store)(nil)
 	_ volume.Layered = (*Store)(nil)
 	_ Dialer         = (*Store)(nil)
+
+	_ volume.Promiser = (*Attachment)(nil)
 )
 
 // Name implements volume.NamedStore.
@@ -160,6 +162,7 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 		Catalog:   s.Catalog,
 		View:      s.View,
 		Dialer:    s,
+		Promise:   s.promise,
 		Config:    config,
 		RollEvery: s.rollEvery,
 		Group:     group,
@@ -191,6 +194,21 @@ func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 	})
 }
 
+// promise is the PromiseFunc for both local and remote replicas.
+func (s *Store) promise(ctx context.Context, volumeID string, at Location, epoch uint64, d time.Duration) error {
+	if at.ServerID == s.ServerID {
+		r, err := s.Replicas.Get(volumeID, at.ReplicaID)
+		if err != nil {
+			return err
+		}
+		return r.Promise(ctx, epoch, s.ServerID, d)
+	}
+	client, _ := s.promisers.LoadOrStore(at.ServerID, newPromiseClient(func(ctx context.Context) (net.Conn, error) {
+		return s.Connect(ctx, at.ServerID, wire.PromiseProtocol)
+	}))
+	return client.(*promiseClient).promise(ctx, wire.Greeting{ClusterID: s.ClusterID, VolumeID: volumeID, ReplicaID: at.ReplicaID, Epoch: epoch}, d)
+}
+
 // dialLocal opens a link to a local replica. If the replica's disk hangs, dialLocal returns when
 // ctx is done. A session that opens after that stays unused until the next session replaces it.
 func (s *Store) dialLocal(ctx context.Context, volumeID string, replicaID uint32, epoch uint64) (Link, wire.Info, error) {
@@ -205,7 +223,7 @@ func (s *Store) dialLocal(ctx context.Context, volumeID string, replicaID uint32
 	)
 	go func() {
 		var err error
-		session, info, err = r.Seal(epoch)
+		session, info, err = r.AwaitSeal(ctx, epoch, s.ServerID)
 		sealed <- err
 	}()
 	select {

@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 	"github.com/argon-cluster/argon/internal/volume/storetest"
@@ -14,7 +16,9 @@ import (
 func TestStore(t *testing.T) {
 	storetest.Run(t, func(t *testing.T, w storetest.Env) volume.Store {
 		log := slog.New(slog.DiscardHandler)
-		replicas, err := replica.Open(replica.Options{FS: w.Disk, Dir: w.Dir, ClusterID: "c", BootID: "b", Log: log})
+		replicas, err := replica.Open(replica.Options{FS: w.Disk, Dir: w.Dir, ClusterID: "c", BootID: "b", Log: log, Promises: &replica.PromiseOptions{
+			FS: layer.OS{}, Dir: t.TempDir(), Now: boottime.Now, Limit: func() time.Duration { return time.Second },
+		}})
 		if err != nil {
 			t.Fatal(err)
 		}

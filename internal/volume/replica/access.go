@@ -14,6 +14,8 @@ var ErrDenied = errors.New("access to the replica denied")
 
 // Access holds the permissions and limits of a connection's peer.
 type Access struct {
+	// ServerID identifies the peer.
+	ServerID string
 	// Epoch is the highest epoch in which the peer may seal the replica.
 	Epoch uint64
 	// ReadWrite allows all requests. Without it, the connection ends after the reply to Hello.

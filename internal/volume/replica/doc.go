@@ -5,6 +5,6 @@
 // The file format belongs to package layer, the primary's decisions to package mirror, and the
 // framing to package wire.
 //
-// Everything except the connection is synchronous and independent of time, so that the simulation
-// can run it unchanged.
+// Everything except the connection and AwaitSeal is synchronous and uses no timers, so that the
+// simulation can run it unchanged.
 package replica

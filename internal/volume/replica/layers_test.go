@@ -24,7 +24,7 @@ func (d *disk) get(volumeID string) *replica.Replica {
 
 func (d *disk) openSession(volumeID string, epoch uint64) *replica.Session {
 	d.t.Helper()
-	s, _, err := d.get(volumeID).Seal(epoch)
+	s, _, err := d.get(volumeID).Seal(epoch, "s")
 	d.must(err)
 	return s
 }
@@ -231,7 +231,7 @@ func TestClone(t *testing.T) {
 	}
 	d.must(v.Forget(1))
 	d.untilDone(func() (bool, error) { return v.Compact(t.Context()) })
-	w, _, err := d.get("w").Seal(10)
+	w, _, err := d.get("w").Seal(10, "s")
 	d.must(err)
 	d.must(w.Flush())
 	d.powerCut()

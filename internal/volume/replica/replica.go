@@ -19,6 +19,8 @@ type Replica struct {
 	opts  Options
 	store *Store
 	files *layer.Files
+	// promises decides which servers may seal the replica now.
+	promises *promises
 
 	// maintenance is a lock that serializes multi-step changes to the layers, except for taking a
 	// snapshot. It must be acquired before the ops lock.
@@ -77,10 +79,15 @@ func (r *Replica) awaitFailure() (failed bool) {
 
 // Seal starts a session for the primary of the given epoch. When it returns, the epoch is on disk,
 // lower epochs are rejected permanently, and no operation of an earlier session is running or can
-// start (I4). Within an epoch, the newest session wins.
-func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
+// start (I4). Within an epoch, the newest session wins. Seal returns a *PromisedError while the
+// replica has a promise to another server (I10).
+func (r *Replica) Seal(epoch uint64, serverID string) (*Session, wire.Info, error) {
 	if chans.IsClosed(r.store.suspension()) {
 		return nil, wire.Info{}, ErrSuspended
+	}
+	by := primary{epoch, serverID}
+	if err := r.promises.announce(by); err != nil {
+		return nil, wire.Info{}, err
 	}
 	defer r.store.stalls.end(r.store.stalls.begin())
 	r.ops.Lock()
@@ -100,8 +107,14 @@ func (r *Replica) Seal(epoch uint64) (*Session, wire.Info, error) {
 	}
 	r.awaitFailure()
 	r.sealed = max(r.sealed, epoch)
+	promised, err := r.promises.admit(by)
+	if err != nil {
+		return nil, wire.Info{}, err
+	}
 	r.current = &Session{r: r, number: rand.Uint64() | 1}
-	return r.current, r.Info().Info, nil
+	info := r.Info().Info
+	info.Promised = promised
+	return r.current, info, nil
 }
 
 // close waits for running operations, ends the current session, if any, and closes the files.

@@ -65,7 +65,7 @@ func (d *disk) seal(epoch uint64) (*replica.Session, wire.Info) {
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	s, info, err := r.Seal(epoch)
+	s, info, err := r.Seal(epoch, "s")
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -106,7 +106,7 @@ func TestSealing(t *testing.T) {
 	d.powerCut()
 	r, err := d.store.Get("v", 1)
 	d.must(err)
-	_, _, err = r.Seal(4)
+	_, _, err = r.Seal(4, "s")
 	if sealed := (*wire.SealedError)(nil); !errors.As(err, &sealed) || sealed.Epoch != 5 {
 		t.Errorf("Seal with an older epoch after a power loss: %v", err)
 	}
@@ -329,7 +329,7 @@ func TestBeginSync(t *testing.T) {
 	}
 	r, err := d.store.Get("v", 2)
 	d.must(err)
-	s, _, err = r.Seal(2)
+	s, _, err = r.Seal(2, "s")
 	d.must(err)
 	info, err := s.BeginSync(1000, 1001, 0)
 	if err != nil || !info.Emptied {

@@ -27,6 +27,10 @@ const (
 	window = 1024
 	// helloTimeout bounds the time that a new connection has to send its greeting.
 	helloTimeout = 10 * time.Second
+	// promiseWait is how long a Hello waits for a promise to expire before it is refused. It is
+	// shorter than a primary's dial timeout, so that an abandoned Hello does not seal the replica
+	// later and end the session of the next attempt.
+	promiseWait = time.Second
 	// writeTimeout limits how long a primary may leave responses unread. The connection is closed
 	// after at least writeTimeout and at most twice that. An idle connection never times out; TCP
 	// keepalive detects a dead peer.
@@ -178,11 +182,11 @@ func (c *serverConn) hello(ctx context.Context, store Manager, authorize Authori
 	var info wire.Info
 	access, err := authorize(ctx, g)
 	if err == nil {
-		info, err = c.seal(store, g, h.Base, access)
+		info, err = c.seal(ctx, store, g, h.Base, access)
 	}
 	answer.setError(err)
 	if err == nil {
-		answer.data = info.Marshal()
+		answer.data, answer.head.Generation = info.Marshal(), uint64(info.Promised)
 	}
 	if c.session != nil {
 		answer.head.Base = c.session.number
@@ -193,13 +197,22 @@ func (c *serverConn) hello(ctx context.Context, store Manager, authorize Authori
 	return err
 }
 
-func (c *serverConn) seal(store Manager, g wire.Greeting, join uint64, access Access) (info wire.Info, err error) {
+// find returns the replica that a greeting names.
+func find(store Manager, g wire.Greeting) (*Replica, error) {
 	r, err := store.Get(g.VolumeID, g.ReplicaID)
 	if err != nil {
-		return info, err
+		return nil, err
 	}
 	if g.ClusterID != r.opts.ClusterID {
-		return info, fmt.Errorf("reject connection from a primary in cluster %s: %w", g.ClusterID, ErrForeign)
+		return nil, fmt.Errorf("reject connection from a primary in cluster %s: %w", g.ClusterID, ErrForeign)
+	}
+	return r, nil
+}
+
+func (c *serverConn) seal(ctx context.Context, store Manager, g wire.Greeting, join uint64, access Access) (info wire.Info, err error) {
+	r, err := find(store, g)
+	if err != nil {
+		return info, err
 	}
 	// Also accept epochs up to the one in which the replica was last sealed. That epoch can be
 	// higher than the catalog's if the catalog was restored from a backup.
@@ -212,7 +225,9 @@ func (c *serverConn) seal(store Manager, g wire.Greeting, join uint64, access Ac
 		session, err = r.join(join)
 		info = r.Info().Info
 	} else {
-		session, info, err = r.Seal(g.Epoch)
+		ctx, cancel := context.WithTimeout(ctx, promiseWait)
+		defer cancel()
+		session, info, err = r.AwaitSeal(ctx, g.Epoch, access.ServerID)
 	}
 	if access.ReadWrite {
 		c.session, c.checkSize, c.memory = session, access.CheckSize, access.Memory
@@ -233,7 +248,7 @@ func (j *job) setError(err error) {
 	case errors.Is(err, ErrNotFound):
 		j.head.Status = wire.NotFound
 	case errors.Is(err, volume.ErrRange), errors.Is(err, volume.ErrTooManySnapshots),
-		errors.Is(err, ErrForeign), errors.Is(err, ErrInUse), errors.Is(err, ErrDenied):
+		errors.Is(err, ErrForeign), errors.Is(err, ErrInUse), errors.Is(err, ErrDenied), errors.As(err, new(*PromisedError)):
 		j.head.Status = wire.Refused
 	}
 	j.release()

@@ -54,6 +54,8 @@ type Options struct {
 	InitialIncarnation func() uint64
 	// Failed is called when the disk returns an I/O error. It may be nil.
 	Failed func()
+	// Promises enables promises. If it is nil, Replica.Promise fails.
+	Promises *PromiseOptions
 	// Hooks disables invariants. It is for tests only.
 	Hooks Hooks
 }
@@ -63,6 +65,8 @@ type Options struct {
 type Hooks struct {
 	ForgetSeal       bool // I4: the sealed epoch is not persisted
 	AcceptOldEpoch   bool // I4: a lower epoch is accepted
+	IgnorePromise    bool // I10: another server's seal is accepted during a promise
+	ForgetPromise    bool // I10: a promise does not survive a restart
 	KeepIncarnation  bool // I7: a power loss goes undetected
 	IgnoreFailure    bool // I8: continue after a failed write or fsync
 	FlushWithoutSync bool // I1: a flush is acknowledged without fdatasync
@@ -188,7 +192,7 @@ func (s *Store) open(dir string) (*Replica, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	f.SetHooks(s.opts.Hooks.layers())
-	r := &Replica{opts: s.opts, store: s, files: f, sealed: sb.SealedEpoch}
+	r := &Replica{opts: s.opts, store: s, files: f, sealed: sb.SealedEpoch, promises: loadPromises(s.opts, sb)}
 	r.failed.Store(sb.Health == wire.Failed && !s.opts.Hooks.IgnoreFailure)
 	if n := f.DamagedSectors(); n > 0 {
 		s.opts.Log.Warn("replica table sectors are corrupt; treating their regions as changed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "sectors", n)
@@ -339,7 +343,7 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 	delete(s.replicas, k)
 	s.mu.Unlock()
 	if r != nil {
-		if err := r.close(); err != nil {
+		if err := errors.Join(r.close(), r.promises.remove()); err != nil {
 			s.opts.Log.Warn("failed to close deleted replica", "volume", volumeID, "replica", replicaID, "err", err)
 		}
 	}

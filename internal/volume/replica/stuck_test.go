@@ -196,13 +196,13 @@ func TestSuspension(t *testing.T) {
 	if _, err := h.nc.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 		t.Errorf("read from connection: %v, want EOF", err)
 	}
-	if _, _, err := r.Seal(2); !errors.Is(err, replica.ErrSuspended) {
+	if _, _, err := r.Seal(2, "s"); !errors.Is(err, replica.ErrSuspended) {
 		t.Errorf("Seal: %v, want ErrSuspended", err)
 	}
 	fs.writes.Store(false)
 	fs.unblock()
 	store.Resume()
-	s, _, err := r.Seal(2)
+	s, _, err := r.Seal(2, "s")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -29,7 +29,7 @@ func TestResyncStaysThin(t *testing.T) {
 		must(err)
 		r, err := store.Get("v", id)
 		must(err)
-		s, _, err := r.Seal(1)
+		s, _, err := r.Seal(1, "s")
 		must(err)
 		return r, s
 	}

@@ -40,6 +40,7 @@ func Run(t *testing.T, open func(t *testing.T, w Env) volume.Store) {
 		"persistence":        (*subject).persistence,
 		"request validation": (*subject).requestValidation,
 		"one primary":        (*subject).onePrimary,
+		"promises":           (*subject).promises,
 		"crash":              (*subject).crash,
 		"growth":             (*subject).growth,
 		"full disk":          (*subject).fullDisk,
@@ -234,6 +235,21 @@ func (s *subject) onePrimary() {
 	}
 	s.checkContent(second, 0, repeatByte('a', 512))
 	s.detach(second)
+}
+
+// promises checks that an attachment gets promises until it has ended.
+func (s *subject) promises() {
+	s.create()
+	a := s.attach()
+	promiser, ok := a.(volume.Promiser)
+	if !ok {
+		return // promises are optional
+	}
+	s.must(promiser.Promise(s.Context(), time.Second))
+	s.detach(a)
+	if err := promiser.Promise(s.Context(), time.Second); err == nil {
+		s.Error("detached volume got promises")
+	}
 }
 
 // crash checks that no acknowledged write is lost when a primary exits without detaching, and that

@@ -16,8 +16,8 @@
 //	 8  id         u64  a response echoes the request's ID
 //	16  offset     u64
 //	24  length     u64  range length in bytes; BeginSync, Resize: volume size
-//	32  generation u64  of a write; Changed: starting generation; status Sealed: epoch
-//	40  base       u64  BeginSync: base generation; Hello: session to join, or in the response the session
+//	32  generation u64  of a write; Changed: starting generation; status Sealed: epoch; Hello response: Info.Promised in ns
+//	40  base       u64  BeginSync: base generation; Hello: session to join, or in the response the session; Promise: duration in ns
 //	48  snapshot   u32
 //	52  payload    u32  payload length in bytes
 //	56  crc32c     u32  checksum of the preceding 56 bytes
@@ -37,6 +37,10 @@ import (
 
 // Protocol is the ALPN protocol name.
 const Protocol = "argon-replica/4"
+
+// PromiseProtocol is the ALPN protocol name of a connection that carries only Promise and Ping
+// requests, for any number of replicas. Such a connection has no Hello.
+const PromiseProtocol = "argon-promise/1"
 
 // HeaderSize is the size of a frame header in bytes.
 const HeaderSize = 60

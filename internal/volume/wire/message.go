@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/volume"
 )
@@ -55,15 +56,18 @@ const (
 	Ping
 	// Close ends the session cleanly, with all data flushed.
 	Close
+	// Promise asks a replica to reject the seals of other servers for a time. It is sent outside of
+	// any session; see PromiseMessage.
+	Promise
 
-	lastVerb = Close
+	lastVerb = Promise
 )
 
 // Reads reports whether the response fills Data.
 func (v Verb) Reads() bool { return v == Read || v == ReadVerified || v == Changed || v == Sums }
 
 // Carries reports whether the request carries Data as its payload.
-func (v Verb) Carries() bool { return v == Write || v == WriteThin || v == Repair }
+func (v Verb) Carries() bool { return v == Write || v == WriteThin || v == Repair || v == Promise }
 
 // Changes reports whether the verb modifies the volume's contents.
 func (v Verb) Changes() bool {
@@ -86,6 +90,13 @@ type Message struct {
 	Generation, Base uint64
 }
 
+// PromiseMessage returns a request for a promise of the duration d. The greeting identifies the
+// replica and the epoch in which the sender has sealed it.
+func PromiseMessage(g Greeting, d time.Duration) Message {
+	data := g.Marshal()
+	return Message{Verb: Promise, Data: data, Len: int64(len(data)), Base: uint64(d)}
+}
+
 // Health is a replica's self-reported state. Its values are stored on disk and sent in frames.
 type Health uint8
 
@@ -104,6 +115,9 @@ type Info struct {
 	Health      Health
 	// Emptied is true if BeginSync could not keep any existing data.
 	Emptied bool
+	// Promised is the remaining time of the replica's promise to the sealing server. It is set only
+	// in the response to Hello, whose header carries it.
+	Promised time.Duration
 }
 
 // ErrSessionOver indicates that the session ended before the replica responded, because the

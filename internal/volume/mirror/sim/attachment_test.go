@@ -222,7 +222,7 @@ func (d dialer) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica,
 		if err != nil {
 			return nil, wire.Info{}, err
 		}
-		session, info, err := own.Seal(epoch)
+		session, info, err := own.Seal(epoch, "s")
 		if err != nil {
 			return nil, info, err
 		}

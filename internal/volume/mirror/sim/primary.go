@@ -42,8 +42,10 @@ type primary struct {
 	next   uint64 // last session number
 	seen   int64
 	served bool
-	over   bool // crashed, or the core ended
-	bytes  map[*volume.Request]*request
+	// servedAt is when the primary started serving, and promisedUntil is when its promises expire.
+	servedAt, promisedUntil time.Duration
+	over                    bool // crashed, or the core ended
+	bytes                   map[*volume.Request]*request
 }
 
 // request is a client operation.
@@ -88,6 +90,9 @@ func (h *primary) start(v *argonv1.Volume, clean bool) {
 	h.core = mirror.NewCore(cfg, v)
 	h.applyEffects(h.core.Start(h.w.now))
 	h.tick()
+	if h.w.promises {
+		h.keepPromising()
+	}
 	for range depth {
 		h.think()
 	}
@@ -139,7 +144,7 @@ func (h *primary) applyEffects(effects []mirror.Effect) {
 		case e.Complete != nil:
 			h.onComplete(h.bytes[e.Complete], e.Err)
 		case e.Propose != nil:
-			h.propose(*e.Propose)
+			h.propose()
 		case e.Dial:
 			h.dials[e.Peer] = true
 			h.dial(e.Peer)
@@ -162,7 +167,8 @@ func (h *primary) applyEffects(effects []mirror.Effect) {
 		}
 	}
 	if h.core.Serving() && !h.served {
-		h.served = true
+		h.served, h.servedAt = true, h.w.now
+		h.w.checkPromises()
 		h.w.onServing(h)
 	}
 	if h.core.Ended() && !h.over {
@@ -172,9 +178,9 @@ func (h *primary) applyEffects(effects []mirror.Effect) {
 	}
 }
 
-func (h *primary) propose(p mirror.Proposal) {
+func (h *primary) propose() {
 	h.w.catalog.update(h.alive, func(v *argonv1.Volume) error {
-		return mirror.Apply(v, p, time.Unix(0, int64(h.w.now)))
+		return mirror.Apply(v, h.core.SendProposal(), time.Unix(0, int64(h.w.now)))
 	}, func(v *argonv1.Volume, err error) {
 		h.do(func(now time.Duration) []mirror.Effect {
 			if err != nil {

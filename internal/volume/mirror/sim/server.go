@@ -32,6 +32,9 @@ type server struct {
 	fs     *simfs.FS
 	boot   int // kernel boot counter
 	run    int // process start counter
+	// runFS holds the run directory, which a reboot clears. booted is the time of the last boot.
+	runFS  *simfs.FS
+	booted time.Duration
 	up     bool
 	store  *replica.Store
 	// view is the volume record as the server's agent last saw it.
@@ -53,7 +56,7 @@ type server struct {
 
 func newServer(w *world, number int) *server {
 	return &server{
-		w: w, number: number, name: fmt.Sprintf("s%d", number), up: true, boot: 1, run: 1,
+		w: w, number: number, name: fmt.Sprintf("s%d", number), up: true, boot: 1, run: 1, runFS: simfs.New(nil), booted: -time.Hour,
 		fs: simfs.New(rand.New(rand.NewPCG(w.opts.Seed, uint64(number)))),
 	}
 }
@@ -66,6 +69,7 @@ func (s *server) open() error {
 	store, err := replica.Open(replica.Options{
 		FS: fs, Dir: "/volumes", ClusterID: clusterID, BootID: fmt.Sprintf("%s-boot-%d", s.name, s.boot),
 		RegionSize: grain, Images: func(string) string { return imageFile }, Log: slog.New(slog.DiscardHandler), Hooks: s.w.opts.Hooks,
+		Promises: s.promiseOptions(),
 	})
 	s.store = store
 	return err
@@ -130,6 +134,7 @@ func (s *server) repairDisk() {
 
 func (s *server) losePower() {
 	s.boot++
+	s.runFS, s.booted = simfs.New(nil), s.w.now
 	s.repairDisk()
 	s.fs.Crash()
 	s.w.powerLost(s)
@@ -251,7 +256,7 @@ func (h *primary) dial(peer uint32) {
 			again()
 			return
 		}
-		sess, info, err := r.Seal(h.epoch)
+		sess, info, err := r.Seal(h.epoch, h.server.name)
 		w.trace("%s sealed in epoch %d for primary %d: incarnation %d, health %d, %v", s.name, h.epoch, h.number, info.Incarnation, info.Health, err)
 		c := &conn{h: h, server: s, run: s.run, peer: peer, sess: sess, open: err == nil}
 		w.after(w.delay(), func() { h.dialled(c, info, err, again) })
@@ -398,7 +403,7 @@ func (s *server) content(epoch uint64) ([]byte, wire.Health, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	sess, info, err := r.Seal(epoch)
+	sess, info, err := r.Seal(epoch, s.name)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -27,7 +27,7 @@ var (
 //
 //	go test ./internal/volume/mirror/sim -run TestSeeds -first SEED -seeds 1 -v
 func TestSeeds(t *testing.T) {
-	var operations, attachments, faults, whole, partial, snapshots, rollbacks, grown, scrubs, retired, flattened, late, shed, alone atomic.Int64
+	var operations, attachments, faults, whole, partial, snapshots, rollbacks, grown, scrubs, retired, flattened, late, shed, alone, promises atomic.Int64
 	forSeeds(*first, *seeds, func(seed uint64) bool {
 		r := Run(Options{Seed: seed})
 		operations.Add(int64(r.Operations))
@@ -43,6 +43,7 @@ func TestSeeds(t *testing.T) {
 		flattened.Add(int64(r.Flattened))
 		shed.Add(int64(r.Shed))
 		alone.Add(int64(r.DiskOnlyFailures))
+		promises.Add(int64(r.Promises))
 		late.Add(int64(r.Late))
 		if r.Violation != nil {
 			t.Error(r.Violation)
@@ -52,8 +53,8 @@ func TestSeeds(t *testing.T) {
 		}
 		return !t.Failed()
 	})
-	t.Logf("%d seeds: %d operations, %d attachments, %d faults, %d full resyncs, %d incremental resyncs, %d snapshots, %d rollbacks, %d resizes, %d scrubs, %d replicas retired, %d flattened, %d created late, %d dropped as slow, %d dropped after a single-disk failure",
-		*seeds, operations.Load(), attachments.Load(), faults.Load(), whole.Load(), partial.Load(), snapshots.Load(), rollbacks.Load(), grown.Load(), scrubs.Load(), retired.Load(), flattened.Load(), late.Load(), shed.Load(), alone.Load())
+	t.Logf("%d seeds: %d operations, %d attachments, %d faults, %d full resyncs, %d incremental resyncs, %d snapshots, %d rollbacks, %d resizes, %d scrubs, %d replicas retired, %d flattened, %d created late, %d dropped as slow, %d dropped after a single-disk failure, %d promises",
+		*seeds, operations.Load(), attachments.Load(), faults.Load(), whole.Load(), partial.Load(), snapshots.Load(), rollbacks.Load(), grown.Load(), scrubs.Load(), retired.Load(), flattened.Load(), late.Load(), shed.Load(), alone.Load(), promises.Load())
 	if *seeds >= 200 && alone.Load() == 0 {
 		t.Error("no single-disk failure occurred")
 	}
@@ -97,6 +98,8 @@ func TestBrokenRules(t *testing.T) {
 		brk   mirror.Breakage
 		hooks replica.Hooks
 		late  bool
+		// promises enables promises for every seed.
+		promises bool
 	}{
 		{rule: "I1: write acknowledged after one replica", brk: mirror.BreakAckBeforeAll},
 		{rule: "I1: flush acknowledged after one replica", brk: mirror.BreakFlushBeforeAll},
@@ -113,6 +116,9 @@ func TestBrokenRules(t *testing.T) {
 		{rule: "I7: a restarted replica stays in the set", brk: mirror.BreakIgnoreIncarnation},
 		{rule: "I7: power cut is not detected", hooks: replica.Hooks{KeepIncarnation: true}},
 		{rule: "I8: failed replica keeps serving", hooks: replica.Hooks{IgnoreFailure: true}},
+		{rule: "I10: a seal is accepted during a promise", hooks: replica.Hooks{IgnorePromise: true}, promises: true},
+		{rule: "I10: a restart forgets a promise", hooks: replica.Hooks{ForgetPromise: true}, promises: true},
+		{rule: "I10: a replica joins without a promise", brk: mirror.BreakJoinUnpromised, promises: true},
 		{rule: "stamps: none", hooks: replica.Hooks{ForgetStamp: true}},
 		{rule: "stamps: not durable before the data", hooks: replica.Hooks{LazyStamp: true}},
 		{rule: "rolls: while older writes are in flight", brk: mirror.BreakRollUnfinished},
@@ -140,7 +146,7 @@ func TestBrokenRules(t *testing.T) {
 					return false
 				}
 				ran.Add(1)
-				if r := Run(Options{Seed: seed, Break: tt.brk, Hooks: tt.hooks, BreakLate: tt.late}); r.Violation != nil {
+				if r := Run(Options{Seed: seed, Break: tt.brk, Hooks: tt.hooks, BreakLate: tt.late, Promises: tt.promises}); r.Violation != nil {
 					found.Add(1)
 					how.Do(func() { t.Logf("detected after %d runs: %v", ran.Load(), r.Violation) })
 					return false

@@ -24,6 +24,8 @@ type Options struct {
 	// BreakLate injects a bug: a replica that is created while the volume is in use claims to be a
 	// former member of the in-sync set.
 	BreakLate bool
+	// Promises makes primaries request promises for every seed, instead of for one in four.
+	Promises bool
 	// Trace enables a human-readable event trace.
 	Trace bool
 }
@@ -40,6 +42,8 @@ type Result struct {
 	// These fields count completed operations of each kind. Late counts the replicas that were
 	// created from the base image while the volume was in use.
 	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late int
+	// Promises counts the requests for promises that every replica granted.
+	Promises int
 	// Shed counts the replicas that were dropped from the in-sync set for being slow.
 	Shed int
 	// DiskOnlyFailures counts the replicas that left the set because their disk died while their
@@ -71,6 +75,8 @@ type world struct {
 	twoDisks bool
 	// eagerShedding makes primaries treat a slightly delayed replica as slow.
 	eagerShedding bool
+	// promises makes primaries request promises.
+	promises bool
 	// based gives the volume a base image.
 	based bool
 	// late is the ID of the replica that is created from the image while the volume is already in
