@@ -10,9 +10,9 @@
 // simulation.
 //
 // This package covers attaching, reads, writes, flushes, changes to the in-sync set, resync of
-// stale replicas, and detaching. It does not contain the on-disk format (layer), the rules of a
+// stale replicas, promises, and detaching. It does not contain the on-disk format (layer), the rules of a
 // single replica (replica), framing (wire), or replica placement (controller, placement).
 //
-// Rules I1 to I9 are defined in docs/internals/replication.md. Comments cite a rule where code exists because of
-// it.
+// Rules I1 to I10 are defined in docs/internals/replication.md. Comments cite a rule where code exists
+// because of it.
 package mirror
