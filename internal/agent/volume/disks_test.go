@@ -1,0 +1,35 @@
+package volume
+
+import (
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// endingAttachment is an attachment that has ended, but whose goroutines have not exited yet.
+type endingAttachment struct{ Attachment }
+
+func (endingAttachment) Done() <-chan struct{} { return nil }
+
+func (endingAttachment) Ready() <-chan struct{} {
+	ready := make(chan struct{})
+	close(ready)
+	return ready
+}
+
+func (endingAttachment) Status() *argonv1.VolumeStatus {
+	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED}
+}
+
+// No guest may start on an attachment that is ready only because it is ending. Such an attachment
+// may never have sealed a replica.
+func TestEndingAttachmentIsNotReady(t *testing.T) {
+	rc := &Reconciler{volumes: map[string]*volume{"v": {attached: demand{use: forMachine, machineID: "m"}, attachment: endingAttachment{}}}}
+	p := rc.BeginPass(&reconcile.Plan{State: &catalog.State{}})
+	defer p.End()
+	if got := p.DiskState("v", "m"); got.WaitReason == "" {
+		t.Errorf("disk is ready: %+v", got)
+	}
+}
