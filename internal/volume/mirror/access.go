@@ -76,8 +76,12 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 
 // ServePromises serves a connection on which another server requests promises, and closes the
 // connection on return.
+//
+// It refuses while the view shows that the other server's lease has expired. The voters then have a
+// quorum and treat that server's workloads as fenced. They may stop a workload or move its floating
+// IP, neither of which seals a replica.
 func (s *Store) ServePromises(ctx context.Context, nc net.Conn, serverID string) error {
-	return replica.ServePromises(ctx, nc, s.Replicas, serverID)
+	return replica.ServePromises(ctx, nc, s.Replicas, serverID, func() bool { return s.View.ServerAlive(serverID) })
 }
 
 // accessTo returns what a peer that claims an epoch may do with the volume's replicas.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -146,6 +147,30 @@ func TestSealReportsPromise(t *testing.T) {
 		link.Close(false)
 		if info.Promised != time.Second {
 			t.Errorf("replica %d reported a promise of %v, want 1s", r.GetId(), info.Promised)
+		}
+	}
+}
+
+// viewWithoutLeases is a view in which every server's lease has expired.
+type viewWithoutLeases struct{ mirror.View }
+
+func (viewWithoutLeases) ServerAlive(string) bool { return false }
+
+func TestNoPromiseToLostServer(t *testing.T) {
+	c := newThreeServers(t)
+	c.stores["b"].View = viewWithoutLeases{c.records}
+	a := c.attach("a")
+	<-a.Ready()
+	ctx, cancel := context.WithTimeout(t.Context(), testWait)
+	defer cancel()
+	// Other refusals are possible until all replicas have been sealed.
+	for {
+		err := a.Promise(ctx, time.Millisecond)
+		if err == nil || ctx.Err() != nil {
+			t.Fatalf("Promise = %v, want a refusal by the server that sees no lease", err)
+		}
+		if strings.Contains(err.Error(), "no promise to server a") {
+			return
 		}
 	}
 }

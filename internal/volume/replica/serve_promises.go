@@ -18,13 +18,14 @@ const saveTimeout = time.Second
 // ServePromises answers the promise requests that an authenticated server sends on a connection
 // (wire.PromiseProtocol), until the connection ends or ctx is done. It closes the connection. It
 // needs no Authorizer, because a replica makes promises only to the server that has sealed it.
-func ServePromises(ctx context.Context, nc net.Conn, store Manager, serverID string) error {
+// Each request is refused unless allowed returns true.
+func ServePromises(ctx context.Context, nc net.Conn, store Manager, serverID string, allowed func() bool) error {
 	defer nc.Close()
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	defer stop()
 	in := bufio.NewReader(nc)
 	for {
-		err := servePromise(ctx, in, nc, store, serverID)
+		err := servePromise(ctx, in, nc, store, serverID, allowed)
 		if errors.Is(err, io.EOF) || ctx.Err() != nil {
 			return nil
 		}
@@ -35,7 +36,7 @@ func ServePromises(ctx context.Context, nc net.Conn, store Manager, serverID str
 }
 
 // servePromise reads and answers one request.
-func servePromise(ctx context.Context, in io.Reader, nc net.Conn, store Manager, serverID string) error {
+func servePromise(ctx context.Context, in io.Reader, nc net.Conn, store Manager, serverID string, allowed func() bool) error {
 	head := make([]byte, wire.HeaderSize)
 	h, err := wire.ReadHeader(in, head)
 	if err != nil {
@@ -54,7 +55,11 @@ func servePromise(ctx context.Context, in io.Reader, nc net.Conn, store Manager,
 		if err != nil {
 			return err
 		}
-		answer.setError(promiseTo(ctx, store, g, serverID, time.Duration(h.Base)))
+		if allowed() {
+			answer.setError(promiseTo(ctx, store, g, serverID, time.Duration(h.Base)))
+		} else {
+			answer.setError(fmt.Errorf("no promise to server %s: %w", serverID, ErrDenied))
+		}
 	}
 	answer.head.Payload = uint32(len(answer.data))
 	answer.head.Put(head)
