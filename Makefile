@@ -153,7 +153,7 @@ bench-scale: ## Benchmark resource use and failure recovery with 50, 500 and 5,0
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -v -timeout 60m ./bench
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -voters 3 -steps leader -v -timeout 60m ./bench
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -voters 5 -steps faults -v ./bench
-	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest 500 -steps stall -v ./bench
+	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -steps stall -v -timeout 60m ./bench
 
 .PHONY: lint
 lint: ## Check formatting, and run vet and staticcheck

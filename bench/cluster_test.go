@@ -8,7 +8,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime/debug"
 	"runtime/pprof"
@@ -57,7 +56,9 @@ func runCluster(b *testing.B, n int) {
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/how-to/scaling.md advises
 		settings.Lease = durationpb.New(6 * time.Second)
-		reduceGCPauses(b)
+		if !stepSelected("stall") { // recovery must not depend on tuning the collector
+			reduceGCPauses(b)
+		}
 	}
 	if *lease != 0 {
 		settings.Lease = durationpb.New(*lease)
@@ -87,8 +88,8 @@ func runCluster(b *testing.B, n int) {
 		r.step("restart", r.restart)
 		r.step("join", r.join)
 		r.step("real", r.realServer)
-		r.step("stall", r.stall)
 	}
+	r.step("stall", r.stall)
 	must(b, w.Check())
 	heap, collection := w.VoterHeap()
 	r.row("voter heap in use; GC duration", "%d MiB; %.1f s", heap>>20, collection.Seconds())
@@ -222,18 +223,25 @@ func (r scaleRun) faults() {
 	r.row("10% of servers flapped, half partitioned: cluster healthy", "%.1f s", time.Since(began).Seconds())
 }
 
-// stall pauses the whole process for longer than a lease, so that all servers lose their leases at
-// the same moment.
+// stall stalls all voters for 30 seconds, so that every server loses its lease. It fails if a
+// machine restarts.
 func (r scaleRun) stall() {
-	must(r.b, exec.Command("sh", "-c", fmt.Sprintf("kill -STOP $PPID; sleep %.0f; kill -CONT $PPID", r.Lease().Seconds()+1)).Run())
-	began, before := time.Now(), r.GuestStarts()
-	for started := 0; started < r.servers*sim.MachinesEach && r.ctx.Err() == nil; {
-		time.Sleep(20 * time.Second)
-		started = r.GuestStarts() - before
-		r.row("… after a stall: machines started; leases lost", "%.0f s: %d; %d", time.Since(began).Seconds(), started, r.Lapses())
+	before := r.GuestStarts()
+	must(r.b, r.Stall(r.ctx, 30*time.Second))
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(r.ctx, 5*time.Minute)
+	defer cancel()
+	err := r.WaitForSteadyState(ctx)
+	took := time.Since(began)
+	if err == nil {
+		time.Sleep(3 * r.Lease()) // the load of the recovery could make more leases expire
+		err = r.WaitForSteadyState(ctx)
 	}
-	must(r.b, r.WaitForSteadyState(r.ctx))
-	r.row("all leases lost at once: cluster healthy", "%.0f s", time.Since(began).Seconds())
+	restarted := r.GuestStarts() - before
+	if err != nil || restarted > 0 {
+		r.b.Fatalf("after the stall, %d machines restarted and %d leases were lost in total; error: %v", restarted, r.Lapses(), err)
+	}
+	r.row("all voters stalled for 30 s: all machines resumed; machines restarted", "%.1f s; %d", took.Seconds(), restarted)
 }
 
 func (r scaleRun) restart() {

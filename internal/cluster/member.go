@@ -15,6 +15,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -85,6 +86,8 @@ type Options struct {
 	Now func() time.Time
 	// Boottime is the clock that times leases. It defaults to CLOCK_BOOTTIME.
 	Boottime func() time.Duration
+	// Interceptors are added to the client port of the catalog etcd, for fault injection.
+	Interceptors []grpc.ServerOption
 }
 
 // Member represents this server's membership in a cluster, including the unconfigured state before
@@ -550,6 +553,7 @@ func (m *Member) etcdConfig(id *identity.Server) etcd.Config {
 		Heartbeat: m.opts.Heartbeat, Election: m.opts.Election, Quota: m.opts.CatalogQuota,
 	}
 	m.confinement.ProtectCatalog(&c)
+	c.Interceptors = append(c.Interceptors, m.opts.Interceptors...)
 	return c
 }
 

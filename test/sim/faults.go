@@ -25,7 +25,7 @@ import (
 func (w *World) Kill(ids ...string) { w.down(ids, true) }
 
 // Cut isolates the given servers from the network. Their guests keep running until their leases
-// expire.
+// expire, and then freeze.
 func (w *World) Cut(ids ...string) { w.down(ids, false) }
 
 func (w *World) down(ids []string, dead bool) {
@@ -38,6 +38,7 @@ func (w *World) down(ids []string, dead bool) {
 			s.loops.Wait()
 			if dead {
 				s.until.Store(0)
+				s.actor.endGuests()
 			}
 		})
 	}

@@ -130,13 +130,15 @@ func (t *stubStream) Receive() (*argonv1.FollowCatalogRequest, error) {
 				quiet.Reset(t.server.w.pollInterval())
 			case <-quiet.C:
 				waiting = false
+			case <-t.server.poll:
+				waiting = false
 			case <-t.ctx.Done():
 				return nil, io.EOF
 			}
 		}
 	}
 	t.asked = true
-	return &argonv1.FollowCatalogRequest{Revision: t.revision.Load()}, nil
+	return &argonv1.FollowCatalogRequest{Revision: max(t.revision.Load(), t.server.wanted.Load())}, nil
 }
 
 // Send implements catalog.Responses. It keeps only the records of the server's machines and
@@ -166,11 +168,9 @@ func (t *stubStream) Send(res *argonv1.FollowCatalogResponse) error {
 		return nil
 	}
 	t.revision.Store(res.GetRevision())
-	s.machines, s.volumes = t.machines, t.volumes
-	select {
-	case t.updated <- struct{}{}:
-	default:
-	}
+	s.machines, s.volumes, s.revision = t.machines, t.volumes, res.GetRevision()
+	notify(t.updated)
+	notify(s.advanced)
 	if len(res.GetRecords()) > 0 {
 		s.wake()
 	}

@@ -68,11 +68,25 @@ func (h *host) start(ctx context.Context) func(time.Duration) {
 
 func (h *host) synced() bool { return h.view.State() != nil }
 
+func (h *host) sync(ctx context.Context) error { return h.view.Sync(ctx) }
+
 func (h *host) has(machineID string) bool {
 	return slices.ContainsFunc(h.guests.Guests(), func(g *fake.Guest) bool { return machine.MachineOf(g.ID()) == machineID })
 }
 
 func (h *host) endGuests() { h.guests.KillAll() }
+
+func (h *host) endSuperseded() (kept []string) {
+	for _, g := range h.guests.Guests() {
+		id := machine.MachineOf(g.ID())
+		if a := h.view.State().Machines.Get(id).GetAssignment(); a.GetServerId() == h.id && g.ID() == machine.GuestID(id, a.GetEpoch()) {
+			kept = append(kept, id)
+		} else {
+			g.Exit()
+		}
+	}
+	return kept
+}
 
 func (h *host) anyAttachedVolume() string {
 	for _, a := range h.attachments() {

@@ -29,7 +29,7 @@ func (w *World) Lapses() int {
 	defer w.renewals.mu.Unlock()
 	n := w.renewals.late
 	for _, s := range w.servers {
-		if s.until.Load() != 0 && !s.mayRun() {
+		if s.until.Load() != 0 && !s.leased() {
 			n++
 		}
 	}

@@ -37,9 +37,10 @@ type server struct {
 	up    atomic.Bool
 	loops sync.WaitGroup
 
-	// until is the lease deadline on the boottime.Now clock. The supervisor stops all guests at
+	// until is the lease deadline on the boottime.Now clock. The supervisor freezes all guests at
 	// that time, whatever else the server does.
 	until atomic.Int64
+	fence fence
 	nudge chan struct{}
 }
 
@@ -51,22 +52,26 @@ type actor interface {
 	start(ctx context.Context) (renewed func(until time.Duration))
 	// synced reports whether the actor has received the catalog since it started.
 	synced() bool
+	// sync waits until the actor's records reflect every write that completed before the call.
+	sync(ctx context.Context) error
 	// has reports whether a machine's guest is present. endGuests stops all guests.
 	has(machineID string) bool
 	endGuests()
+	// endSuperseded stops the guests whose assignment has changed, and returns the machines of the
+	// others.
+	endSuperseded() (kept []string)
 	// anyAttachedVolume returns a volume of any machine that runs on the server, or an empty string
 	// if there is none.
 	anyAttachedVolume() string
 }
 
-// start starts the server's daemon without any previous state. Only the server's guests carry over,
-// and only if its lease has not expired.
+// start starts the server's daemon without any previous state. Only the server's guests carry over.
 func (s *server) start() {
 	ctx, cancel := context.WithCancel(s.w.running)
 	s.stop = cancel
 	s.life.Store(&ctx)
 	s.up.Store(true)
-	renewed := s.actor.start(ctx)
+	renewed, thaw := s.actor.start(ctx), make(chan struct{}, 1)
 	s.loops.Go(func() {
 		lease.KeepFor(ctx, lease.Tenant{
 			ServerID: s.id, Client: s.cli, Store: s.store, Typed: s.typed, Settings: s.w.opts.Settings, Servers: s.w.opts.Servers, Log: s.w.opts.Log,
@@ -74,14 +79,14 @@ func (s *server) start() {
 			if was := time.Duration(s.until.Load()); was != 0 {
 				s.w.renewals.note(was - boottime.Now())
 			}
-			if !s.mayRun() { // The supervisor has stopped the guests.
-				s.actor.endGuests()
-				defer s.wake()
+			if s.extendLease(until) {
+				renewed(until)
+			} else {
+				notify(thaw)
 			}
-			s.until.Store(int64(until))
-			renewed(until)
 		})
 	})
+	s.loops.Go(func() { s.resumeGuests(ctx, thaw, renewed) })
 	s.loops.Go(func() { s.every(ctx, mirror.RollEvery(s.w.opts.Servers)/MachinesEach, s.roll) })
 	s.loops.Go(func() { s.every(ctx, max(5*time.Second, record.ReportPause(s.w.opts.Servers)), s.reportLoad) })
 }
@@ -109,14 +114,20 @@ func (s *server) reportLoad(ctx context.Context) error {
 	return errors.Join(err, s.store.PutUsage(ctx, &argonv1.Usage{ServerId: s.id, Measured: timestamppb.New(s.w.Now())}))
 }
 
-func (s *server) mayRun() bool { return int64(boottime.Now()) < s.until.Load() }
+func (s *server) leased() bool { return int64(boottime.Now()) < s.until.Load() }
+
+// mayRun reports whether the server's guests are executing rather than frozen.
+func (s *server) mayRun() bool { return s.leased() && !s.fence.frozen.Load() }
 
 // runs reports whether a machine's guest is running on this server.
 func (s *server) runs(machineID string) bool { return s.mayRun() && s.actor.has(machineID) }
 
-func (s *server) wake() {
+func (s *server) wake() { notify(s.nudge) }
+
+// notify signals a channel that has a buffer of one, without blocking.
+func notify(c chan<- struct{}) {
 	select {
-	case s.nudge <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }

@@ -72,7 +72,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// TestLeaderIsLost checks that no guest stops when the cluster loses its leader, which is also the
+// TestLeaderIsLost checks that no guest freezes when the cluster loses its leader, which is also the
 // etcd leader. An etcd follower forwards lease renewals for only a limited number of servers and
 // redirects the rest to the etcd leader. The test's cluster is large enough to exceed that limit.
 func TestLeaderIsLost(t *testing.T) {
@@ -86,12 +86,13 @@ func TestLeaderIsLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := w.Lapses(); n > 0 {
-		t.Errorf("%d servers had to stop their guests", n)
+		t.Errorf("%d servers had to freeze their guests", n)
 	}
 }
 
 // Machines fail over between confined servers, whose clients have no direct access to etcd.
 func TestConfinedFailover(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // only detects a hang
 	defer cancel()
 	settings := &argonv1.Settings{Lease: durationpb.New(4 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}
@@ -110,6 +111,22 @@ func TestConfinedFailover(t *testing.T) {
 	}
 	if err := w.Check(); err != nil {
 		t.Error(err)
+	}
+}
+
+// No machine restarts after a stall in which all leases expire.
+func TestStall(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute) // only detects a hang
+	defer cancel()
+	settings := &argonv1.Settings{Lease: durationpb.New(3 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}
+	w := start(ctx, t, Options{Servers: 4, Agents: 1, Voters: 1, Settings: settings})
+	before := w.GuestStarts()
+	if err := errors.Join(w.Stall(ctx, w.Lease()+time.Second), w.WaitForSteadyState(ctx), w.Check()); err != nil {
+		t.Fatal(err)
+	}
+	if restarted, lapses := w.GuestStarts()-before, w.Lapses(); restarted > 0 || lapses < 4 {
+		t.Errorf("%d machines restarted after %d lapses, want none after a lapse on every server", restarted, lapses)
 	}
 }
 

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -23,8 +24,14 @@ import (
 type stubAgent struct {
 	*server
 	unanswered atomic.Int32 // unanswered counts consecutive jobs for which the catalog was unavailable.
+	// wanted is the catalog revision that sync is waiting for. A signal on the poll channel makes
+	// the stream request that revision, and the stream signals the advanced channel after each update.
+	wanted         atomic.Int64
+	poll, advanced chan struct{}
 
-	mu       sync.Mutex
+	mu sync.Mutex
+	// revision is the catalog revision that the records reflect.
+	revision int64
 	machines map[string]*argonv1.Machine
 	volumes  map[string]*argonv1.Volume
 	// guests maps the running guests to their epochs.
@@ -37,6 +44,7 @@ type stubAgent struct {
 // newStubAgent returns a stub agent with the guests that st assigns to the server.
 func newStubAgent(on *server, st *catalog.State) *stubAgent {
 	s := &stubAgent{server: on, guests: map[string]uint64{}, busy: map[string]bool{}}
+	s.poll, s.advanced = make(chan struct{}, 1), make(chan struct{}, 1)
 	for m := range st.MachinesOn(s.id) {
 		s.guests[m.GetMeta().GetId()] = m.GetAssignment().GetEpoch()
 		s.w.guests.begin(on, m.GetMeta().GetId())
@@ -45,7 +53,7 @@ func newStubAgent(on *server, st *catalog.State) *stubAgent {
 }
 
 func (s *stubAgent) start(ctx context.Context) func(time.Duration) {
-	s.machines, s.volumes = nil, nil
+	s.machines, s.volumes, s.revision = nil, nil, 0
 	s.loops.Go(func() { s.follow(ctx) })
 	s.loops.Go(func() { s.work(ctx) })
 	return func(time.Duration) {}
@@ -55,6 +63,41 @@ func (s *stubAgent) synced() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.machines != nil
+}
+
+func (s *stubAgent) sync(ctx context.Context) error {
+	revision, err := s.store.Revision(ctx)
+	if err != nil {
+		return err
+	}
+	s.wanted.Store(revision)
+	notify(s.poll)
+	for {
+		s.mu.Lock()
+		reached := s.revision >= revision
+		s.mu.Unlock()
+		if reached {
+			return nil
+		}
+		select {
+		case <-s.advanced:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func (s *stubAgent) endSuperseded() (kept []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for id, epoch := range s.guests {
+		if a := s.machines[id].GetAssignment(); a.GetServerId() == s.id && a.GetEpoch() == epoch {
+			kept = append(kept, id)
+		} else {
+			delete(s.guests, id)
+		}
+	}
+	return kept
 }
 
 func (s *stubAgent) has(machineID string) bool {
@@ -186,6 +229,9 @@ func (s *stubAgent) run(ctx context.Context, m *argonv1.Machine) (err error) {
 		}
 	}
 	if had, here := s.epochOf(id); !here || had != epoch { // Start the guest unless it already runs in this epoch and only its status report has to be retried.
+		if !s.mayRun() {
+			return errors.New("server lease has expired")
+		}
 		s.w.guests.begin(s.server, id)
 	}
 	s.mu.Lock()

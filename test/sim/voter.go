@@ -46,6 +46,7 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 	member, err := cluster.Open(cluster.Options{
 		Dir: filepath.Join(w.opts.Dir, name), Address: address, Ports: ports, Capacity: &argonv1.Resources{},
 		Heartbeat: w.opts.Heartbeat, Election: w.opts.Election, CatalogQuota: 4 << 30, Log: w.opts.Log,
+		Interceptors: w.stall.interceptors(),
 	})
 	if err != nil {
 		return nil, err
@@ -62,8 +63,22 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 		return nil, err
 	}
 	v := &voter{member: member, view: catalog.NewView(member.Store(), w.opts.Log)}
-	v.observer = controller.NewObserver(v.view, w.Now)
+	v.observer = controller.NewObserver(v.view, w.Now).With(controller.Liveness{Held: member.Lease.Held, Late: member.LateServers, Probe: w.probe(member)})
 	return v, v.run(w, address)
+}
+
+// probe returns the function with which a voter probes other servers. Simulated servers have no API
+// port, and answer while they are reachable.
+func (w *World) probe(from *cluster.Member) func(context.Context, *argonv1.Server) error {
+	return func(ctx context.Context, s *argonv1.Server) error {
+		switch id := s.GetMeta().GetId(); {
+		case w.voter(id) != nil:
+			return from.Probe(ctx, s)
+		case !w.reaches(id):
+			return fmt.Errorf("server %s is unreachable", id)
+		}
+		return nil
+	}
 }
 
 // run starts the loops that a daemon would run for a voter.

@@ -87,6 +87,7 @@ type World struct {
 	watch    *watch
 	term     leaderTerm
 	clock    clock
+	stall    stall
 
 	mu      sync.RWMutex
 	voters  []*voter
@@ -344,6 +345,18 @@ func (g *guests) begin(s *server, machineID string) {
 	}
 	g.at[machineID] = s
 	g.starts++
+}
+
+// resume records that a server has resumed the guests of the given machines. It records a violation
+// for each machine that another server has started in the meantime.
+func (g *guests) resume(s *server, machineIDs []string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, id := range machineIDs {
+		if last := g.at[id]; last != s {
+			g.violations = append(g.violations, fmt.Sprintf("machine %s was resumed on %s after it was started on %s", id, s.id, last.id))
+		}
+	}
 }
 
 // GuestStarts returns the total number of guests that were started.
