@@ -7,12 +7,15 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -121,12 +124,41 @@ func TestStall(t *testing.T) {
 	defer cancel()
 	settings := &argonv1.Settings{Lease: durationpb.New(3 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}
 	w := start(ctx, t, Options{Servers: 4, Agents: 1, Voters: 1, Settings: settings})
+	checkLiveness(ctx, t, w)
 	before := w.GuestStarts()
 	if err := errors.Join(w.Stall(ctx, w.Lease()+time.Second), w.WaitForSteadyState(ctx), w.Check()); err != nil {
 		t.Fatal(err)
 	}
 	if restarted, lapses := w.GuestStarts()-before, w.Lapses(); restarted > 0 || lapses < 4 {
 		t.Errorf("%d machines restarted after %d lapses, want none after a lapse on every server", restarted, lapses)
+	}
+}
+
+// checkLiveness checks how the only voter finds and probes late servers.
+func checkLiveness(ctx context.Context, t *testing.T, w *World) {
+	t.Helper()
+	v := w.firstVoter()
+	late, ok := v.member.LateServers(ctx, time.Hour)
+	if !ok || !slices.Contains(late, v.member.ID()) || !slices.Contains(late, ID("s", 0)) {
+		t.Errorf("servers with less than an hour of their lease left: %v, %v; want all", late, ok)
+	}
+	if late, _ := v.member.LateServers(ctx, -time.Hour); len(late) > 0 {
+		t.Errorf("servers whose leases expired an hour ago: %v", late)
+	}
+	own := proto.CloneOf(v.view.State().Servers.Get(v.member.ID()))
+	if err := v.member.Probe(ctx, own); err != nil {
+		t.Error(err)
+	}
+	stopped, err := net.Listen("tcp", "127.0.0.1:0") // It accepts connections like a stopped process.
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stopped.Close()
+	own.Address, own.ApiPort = "127.0.0.1", uint32(stopped.Addr().(*net.TCPAddr).Port)
+	ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+	defer cancel()
+	if v.member.Probe(ctx, own) == nil {
+		t.Error("a port that does not respond passed the probe")
 	}
 }
 
