@@ -91,6 +91,7 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 // run, and how long the kernel answers for the guests' IP addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
+		m.gate.Limit(until)
 		m.fence.LimitLease(until)
 		return errors.Join(s.Supervisor.LimitDeadline(ctx, until), m.networks.LimitLease(until))
 	}

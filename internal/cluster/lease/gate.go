@@ -49,6 +49,14 @@ func (g *Gate) Renewed(until time.Duration) (left time.Duration, held bool) {
 	return left, held
 }
 
+// Limit moves the deadline back to until if it is currently later. Call it when a shorter lease
+// replaces a longer one.
+func (g *Gate) Limit(until time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.until = min(g.until, until)
+}
+
 // Allowed reports whether the lease is currently held and the given catalog revision was read after
 // the lease began.
 func (g *Gate) Allowed(revision int64) bool {

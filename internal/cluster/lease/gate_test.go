@@ -39,4 +39,7 @@ func TestGate(t *testing.T) {
 	g.markSynced(2, 10)
 	want(9, false)
 	want(10, true)
+	g.Limit(125)
+	now = 125
+	want(10, false) // The shorter lease has expired.
 }
