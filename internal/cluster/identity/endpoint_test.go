@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"maps"
 	"testing"
 )
 
@@ -12,5 +13,19 @@ func TestWithPort(t *testing.T) {
 		if got := WithPort(given, 7440); got != want {
 			t.Errorf("%s: got %s, want %s", given, got, want)
 		}
+	}
+}
+
+func TestDataAddresses(t *testing.T) {
+	known := []Endpoint{
+		{ServerID: "voter", Address: "a", DataAddress: "a-data", Votes: true},
+		{ServerID: "single", Address: "b"},
+		{ServerID: "confined", Address: "c", DataAddress: "c-data", Confined: true},
+	}
+	// An announcement of a new main address keeps the data address.
+	known, _ = MergeEndpoint(known, Endpoint{ServerID: "voter", Address: "moved"})
+	got, want := (&Server{Servers: known}).DataAddresses(), map[string]string{"moved": "a-data"}
+	if !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

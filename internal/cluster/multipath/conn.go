@@ -3,9 +3,9 @@ package multipath
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net"
 	"strconv"
-	"sync"
 	"syscall"
 	"time"
 
@@ -53,46 +53,59 @@ type attempt struct {
 	err  error
 }
 
-// race dials a route's first address, and the other one too if the first fails or is slow.
+// race dials a route's first address, and the other one too if the first fails or is slow. After a
+// refusal, the remaining dial gets only one more head start: the daemon is probably restarting, and
+// a silent address must not delay the caller's next attempt.
 func (m *Monitor) race(ctx context.Context, r route) attempt {
-	try := func(ctx context.Context, r route) attempt {
+	if r.other == "" {
 		conn, err := m.dial(ctx, r.address)
 		return attempt{r, conn, err}
 	}
-	if r.other == "" {
-		return try(ctx, r)
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var second attempt
-	var fallback sync.WaitGroup
-	failed := make(chan struct{})
-	fallback.Go(func() {
-		select {
-		case <-time.After(headStart):
-		case <-failed:
-		case <-ctx.Done():
+	results, untried, running := make(chan attempt), []route{r, {r.other, r.address}}, 0
+	startNext := func() {
+		if len(untried) == 0 || ctx.Err() != nil {
 			return
 		}
-		if second = try(ctx, route{r.other, r.address}); second.err == nil {
+		next := untried[0]
+		untried, running = untried[1:], running+1
+		go func() {
+			conn, err := m.dial(ctx, next.address)
+			results <- attempt{next, conn, err}
+		}()
+	}
+	startNext()
+	best := attempt{err: ctx.Err()}
+	var giveUp <-chan time.Time
+	for slow := time.After(headStart); running > 0; {
+		select {
+		case <-slow:
+		case <-giveUp:
 			cancel()
+		case a := <-results:
+			running--
+			if best = better(best, a); a.err == nil {
+				cancel()
+			} else if errors.Is(a.err, syscall.ECONNREFUSED) {
+				giveUp = time.After(headStart)
+			}
 		}
-	})
-	first := try(ctx, r)
-	if first.err == nil {
-		cancel()
-	} else {
-		close(failed)
+		startNext()
 	}
-	fallback.Wait()
-	if second.conn == nil {
-		return first
+	return best
+}
+
+// better returns the first attempt that succeeded, or else the first that failed. It closes a
+// surplus connection. The earlier attempt is zero if there was none.
+func better(earlier, later attempt) attempt {
+	switch {
+	case earlier.conn != nil && later.conn != nil:
+		_ = later.conn.Close() // No data was sent.
+	case later.conn != nil, earlier.address == "":
+		return later
 	}
-	if first.err != nil {
-		return second
-	}
-	_ = second.conn.Close() // No data was sent.
-	return first
+	return earlier
 }
 
 // Track makes a TCP connection to the host:port in address subject to failover. The other argument

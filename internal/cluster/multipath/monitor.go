@@ -280,6 +280,7 @@ func (m *Monitor) failLocked(r route) {
 	})
 	m.recoverLocked(route{r.other, r.address})
 	known := m.failedLocked(r)
+	maps.DeleteFunc(m.failed, func(old route, _ time.Time) bool { return !m.failedLocked(old) })
 	m.failed[r] = time.Now()
 	if known {
 		return

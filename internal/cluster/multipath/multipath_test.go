@@ -75,6 +75,9 @@ func TestDial(t *testing.T) {
 		{"main address has failed", drops, accepts, failureMemory - 1, dataAddress, 0},
 		{"failure is forgotten", accepts, accepts, failureMemory, mainAddress, 0},
 		{"networks fail in turn", accepts, drops, 1, mainAddress, headStart},
+		{"daemon restarts without the data network", refuses, drops, 0, "", headStart},
+		{"daemon restarts without the main network", drops, refuses, 0, "", 2 * headStart},
+		{"both refuse", refuses, refuses, 0, "", 0},
 		{"both are silent", drops, drops, 0, "", timeout},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
