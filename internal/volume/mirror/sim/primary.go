@@ -90,7 +90,7 @@ func (h *primary) start(v *argonv1.Volume, clean bool) {
 	h.core = mirror.NewCore(cfg, v)
 	h.applyEffects(h.core.Start(h.w.now))
 	h.tick()
-	if h.w.promises {
+	if h.w.opts.Promises {
 		h.keepPromising()
 	}
 	for range depth {

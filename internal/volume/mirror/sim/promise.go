@@ -17,7 +17,7 @@ const promiseLimit = 8 * time.Second
 
 // promiseOptions returns the options for the server's replica store.
 func (s *server) promiseOptions() *replica.PromiseOptions {
-	if !s.w.promises {
+	if !s.w.opts.Promises {
 		return nil
 	}
 	return &replica.PromiseOptions{

@@ -21,7 +21,6 @@ func Run(o Options) Result {
 	}
 	w := newWorld(o)
 	w.based, w.twoDisks, w.eagerShedding = o.Seed%3 == 0, o.Seed%5 == 4, o.Seed%7 >= 5
-	w.promises = o.Promises || o.Seed%4 == 1
 	if err := w.build(1 + w.rng.IntN(3)); err != nil {
 		w.fail("build simulation: %w", err)
 		return w.result()
@@ -142,7 +141,7 @@ func (w *world) heal() {
 	if w.violation == nil && !released() {
 		w.fail("volume could not be detached")
 	}
-	if w.promises {
+	if w.opts.Promises {
 		w.run(w.now+promiseLimit, func() bool { return false }) // compare seals the replicas
 	}
 	if w.violation == nil {

@@ -29,7 +29,8 @@ var (
 func TestSeeds(t *testing.T) {
 	var operations, attachments, faults, whole, partial, snapshots, rollbacks, grown, scrubs, retired, flattened, late, shed, alone, promises atomic.Int64
 	forSeeds(*first, *seeds, func(seed uint64) bool {
-		r := Run(Options{Seed: seed})
+		o := Options{Seed: seed, Promises: seed%4 == 1}
+		r := Run(o)
 		operations.Add(int64(r.Operations))
 		attachments.Add(int64(r.Attachments))
 		faults.Add(int64(r.Faults))
@@ -48,7 +49,8 @@ func TestSeeds(t *testing.T) {
 		if r.Violation != nil {
 			t.Error(r.Violation)
 			if *seeds == 1 {
-				t.Log("\n" + strings.Join(Run(Options{Seed: seed, Trace: true}).Trace, "\n"))
+				o.Trace = true
+				t.Log("\n" + strings.Join(Run(o).Trace, "\n"))
 			}
 		}
 		return !t.Failed()
@@ -98,7 +100,7 @@ func TestBrokenRules(t *testing.T) {
 		brk   mirror.Breakage
 		hooks replica.Hooks
 		late  bool
-		// promises enables promises for every seed.
+		// promises makes the primaries request promises.
 		promises bool
 	}{
 		{rule: "I1: write acknowledged after one replica", brk: mirror.BreakAckBeforeAll},

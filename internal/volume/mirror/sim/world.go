@@ -24,7 +24,7 @@ type Options struct {
 	// BreakLate injects a bug: a replica that is created while the volume is in use claims to be a
 	// former member of the in-sync set.
 	BreakLate bool
-	// Promises makes primaries request promises for every seed, instead of for one in four.
+	// Promises makes primaries request promises.
 	Promises bool
 	// Trace enables a human-readable event trace.
 	Trace bool
@@ -75,8 +75,6 @@ type world struct {
 	twoDisks bool
 	// eagerShedding makes primaries treat a slightly delayed replica as slow.
 	eagerShedding bool
-	// promises makes primaries request promises.
-	promises bool
 	// based gives the volume a base image.
 	based bool
 	// late is the ID of the replica that is created from the image while the volume is already in
