@@ -45,6 +45,9 @@ type Options struct {
 	// VolumeDisk is the size in bytes of a separate disk for each server's volumes, which tests can
 	// make hang or fail. Zero means none. It cannot be combined with Disk, and requires root.
 	VolumeDisk int64
+	// CatalogDisk puts each voter's etcd data on a separate disk, which tests can make hang. It
+	// cannot be combined with Unformed, and requires root.
+	CatalogDisk bool
 	// Unformed starts the servers without forming a cluster, so that the caller can join them to an
 	// existing one.
 	Unformed bool
@@ -165,6 +168,14 @@ func (c *Cluster) up(ctx context.Context, o Options) error {
 			}
 		}
 	}
+	if c.state.CatalogDisk {
+		c.progress("creating catalog disks")
+		for _, s := range c.servers {
+			if err := format(ctx, s.catalogDiskPath(), s.catalogMount(), catalogDiskSize); err != nil {
+				return fmt.Errorf("dev server %s: create catalog disk: %w", s.Name, err)
+			}
+		}
+	}
 	c.progress("starting servers")
 	if err := c.each(ctx, func(ctx context.Context, s *Server) error { return s.Start(ctx) }); err != nil || o.Unformed {
 		return err
@@ -172,7 +183,10 @@ func (c *Cluster) up(ctx context.Context, o Options) error {
 	if err := c.form(ctx, o.Settings); err != nil {
 		return err
 	}
-	return c.WaitReady(ctx)
+	if err := c.WaitReady(ctx); err != nil || !c.state.CatalogDisk {
+		return err
+	}
+	return c.moveCatalogs(ctx)
 }
 
 // form initializes a cluster on the first server and joins the others to it.
@@ -230,6 +244,9 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 			_ = s.FreeDisk(ctx) // A process that is blocked on a hung disk cannot be killed.
 		}
 	}
+	if c.state.CatalogDisk {
+		_ = c.FreeCatalog(ctx) // This fails unless the disks hang.
+	}
 	err := c.each(ctx, func(ctx context.Context, s *Server) error { return s.Kill(ctx) })
 	if c.network != nil {
 		err = errors.Join(err, c.network.down(ctx))
@@ -237,7 +254,7 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 	for _, s := range c.servers {
 		s.unmountAdded()
 	}
-	if c.state.Disk > 0 {
+	if c.state.Disk > 0 || c.state.CatalogDisk {
 		err = errors.Join(err, c.each(ctx, func(ctx context.Context, s *Server) error { return s.unmount(ctx) }))
 	}
 	if c.state.VolumeDisk > 0 {
@@ -248,7 +265,7 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 	}
 	for _, s := range c.servers {
 		err = errors.Join(err, cgroup.Clean(cgroup.ServerName(s.Dir)), os.RemoveAll(s.Dir))
-		for _, beside := range []string{s.diskPath(), s.bootPath(), s.lowerFSPath(), s.lowerFSPath() + ".disk", s.Dir + ".log"} {
+		for _, beside := range []string{s.diskPath(), s.bootPath(), s.lowerFSPath(), s.lowerFSPath() + ".disk", s.Dir + ".log", s.catalogMount(), s.catalogDiskPath()} {
 			err = errors.Join(err, os.RemoveAll(beside))
 		}
 	}

@@ -59,9 +59,25 @@ func (s *Server) reboot() error {
 	return os.WriteFile(s.bootPath(), []byte(uuid.NewString()+"\n"), 0o600)
 }
 
-func (s *Server) mount(ctx context.Context) error { return mount(ctx, s.diskPath(), s.Dir) }
+// eachDisk calls do for the server's own disk and its catalog disk, if it has them.
+func (s *Server) eachDisk(do func(disk, dir string) error) error {
+	var err error
+	if s.cluster.state.Disk > 0 {
+		err = do(s.diskPath(), s.Dir)
+	}
+	if s.cluster.state.CatalogDisk {
+		err = errors.Join(err, do(s.catalogDiskPath(), s.catalogMount()))
+	}
+	return err
+}
 
-func (s *Server) unmount(ctx context.Context) error { return unmount(ctx, s.diskPath(), s.Dir) }
+func (s *Server) mount(ctx context.Context) error {
+	return s.eachDisk(func(disk, dir string) error { return mount(ctx, disk, dir) })
+}
+
+func (s *Server) unmount(ctx context.Context) error {
+	return s.eachDisk(func(disk, dir string) error { return unmount(ctx, disk, dir) })
+}
 
 func mount(ctx context.Context, disk, dir string) error {
 	return command(ctx, "mount", "-o", "loop", disk, dir)
@@ -127,7 +143,7 @@ boot=$1 dir=$2
 shift 2
 while read -r device at type rest; do
 	case $device in
-	/dev/loop*) [ "$at" = "$dir" ] || umount -l "$at" ;;
+	/dev/loop*) [ "$at" = "$dir" ] || [ "$at" = "$dir.catalog" ] || umount -l "$at" ;;
 	esac
 done < /proc/self/mounts
 mount --bind "$boot" /proc/sys/kernel/random/boot_id && exec "$@"`
@@ -152,7 +168,9 @@ func (c *Cluster) PowerCut(ctx context.Context, servers ...*Server) error {
 			_, err := freeze(ctx, s.Dir, Parts)
 			return err
 		}},
-		{"dropping unsynced writes", func(s *Server) error { return dropUnsynced(s.Dir) }},
+		{"dropping unsynced writes", func(s *Server) error {
+			return s.eachDisk(func(_, dir string) error { return dropUnsynced(dir) })
+		}},
 		{"killing processes", func(s *Server) error { return s.Kill(ctx) }},
 		{"unmounting", func(s *Server) error { return s.unmount(ctx) }},
 		{"mounting", func(s *Server) error { return s.mount(ctx) }},

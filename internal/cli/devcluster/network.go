@@ -32,6 +32,8 @@ const (
 	LANAddress6     = "fd91::254"
 	LANDevice       = "lan0"
 	LANBridge       = "br0"
+	// mainBridge is the switch of the main network.
+	mainBridge = "bridge0"
 	// lanEnd is the suffix that turns a server's name into the name of the veth peer of its eth1.
 	lanEnd = "-lan"
 	// blackholeMAC is an unused MAC address. Packets sent to it are dropped silently, as on a
@@ -54,10 +56,10 @@ func (n *network) up(ctx context.Context, servers []serverState) error {
 	commands := [][]string{
 		{"netns", "add", out},
 		{"-n", out, "link", "set", "lo", "up"},
-		{"-n", out, "link", "add", "name", "bridge0", "type", "bridge", "forward_delay", "0"},
-		addAddress(out, "bridge0", outsideAddress),
-		addAddress(out, "bridge0", outsideAddress6),
-		{"-n", out, "link", "set", "bridge0", "up"},
+		{"-n", out, "link", "add", "name", mainBridge, "type", "bridge", "forward_delay", "0"},
+		addAddress(out, mainBridge, outsideAddress),
+		addAddress(out, mainBridge, outsideAddress6),
+		{"-n", out, "link", "set", mainBridge, "up"},
 		{"-n", out, "link", "add", "name", LANDevice, "type", "bridge", "forward_delay", "0"},
 		addAddress(out, LANDevice, LANAddress),
 		addAddress(out, LANDevice, LANAddress6),
@@ -68,7 +70,7 @@ func (n *network) up(ctx context.Context, servers []serverState) error {
 		commands = append(commands,
 			[]string{"netns", "add", ns},
 			[]string{"-n", out, "link", "add", s.Name, "type", "veth", "peer", "name", "eth0", "netns", ns},
-			[]string{"-n", out, "link", "set", s.Name, "master", "bridge0", "up"},
+			[]string{"-n", out, "link", "set", s.Name, "master", mainBridge, "up"},
 			addAddress(ns, "eth0", s.Address),
 			[]string{"-n", ns, "link", "set", "lo", "up"},
 			[]string{"-n", ns, "link", "set", "eth0", "up"},

@@ -176,3 +176,26 @@ func TestLinksNeedNamespaces(t *testing.T) {
 		t.Error("Cut succeeded without network namespaces")
 	}
 }
+
+func TestCutAll(t *testing.T) {
+	t.Parallel()
+	c, s1, s2 := pair(t, true)
+	listen(t, c.network, *s2.serverState)
+	if err := c.CutAll(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if reach(t, s1, s2, unreachableTimeout) {
+		t.Error("s1 reaches s2 after CutAll")
+	}
+	if err := c.HealAll(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if !reach(t, s1, s2, reachTimeout) {
+		t.Error("s1 does not reach s2 after HealAll")
+	}
+	conn, err := c.DialContext(t.Context(), "tcp", net.JoinHostPort(s2.Address, strconv.Itoa(testPort)))
+	if err != nil {
+		t.Fatal("client cannot reach s2 after HealAll:", err)
+	}
+	_ = conn.Close()
+}

@@ -12,8 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
 // markEnv is the environment variable that identifies a server's processes. They all inherit it, so
@@ -47,19 +48,29 @@ type process struct {
 // processesOf returns a server's live processes: those whose markEnv environment variable is set to
 // mark, and their descendants.
 func processesOf(mark string) ([]process, error) {
+	pids, err := allPIDs()
+	var all []process
+	for _, pid := range pids {
+		if p, ok := readProcess(pid, mark); ok {
+			all = append(all, p)
+		}
+	}
+	return withDescendants(all), err
+}
+
+// allPIDs returns the PIDs of all processes on the host.
+func allPIDs() ([]int, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, fmt.Errorf("list processes: %w", err)
 	}
-	var all []process
+	var pids []int
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			if p, ok := readProcess(pid, mark); ok {
-				all = append(all, p)
-			}
+			pids = append(pids, pid)
 		}
 	}
-	return withDescendants(all), nil
+	return pids, nil
 }
 
 // readProcess reads a process's details. It returns false if the process has exited or is a zombie.

@@ -27,9 +27,10 @@ type state struct {
 	Env    []string `json:"env,omitempty"`
 	Netns  bool     `json:"netns"`
 	Disk   int64    `json:"disk,omitempty"`
-	// VolumeDisk is described in Options.
-	VolumeDisk int64         `json:"volumeDisk,omitempty"`
-	Servers    []serverState `json:"servers"`
+	// VolumeDisk and CatalogDisk are described in Options.
+	VolumeDisk  int64         `json:"volumeDisk,omitempty"`
+	CatalogDisk bool          `json:"catalogDisk,omitempty"`
+	Servers     []serverState `json:"servers"`
 }
 
 type serverState struct {
@@ -91,7 +92,10 @@ func plan(o Options) (*Cluster, error) {
 	if o.Disk > 0 && o.VolumeDisk > 0 {
 		return nil, errors.New("dev cluster: a server disk and a separate volume disk are mutually exclusive")
 	}
-	if o.Disk+o.VolumeDisk > 0 && os.Geteuid() != 0 {
+	if o.CatalogDisk && o.Unformed {
+		return nil, errors.New("dev cluster: a separate catalog disk needs a formed cluster")
+	}
+	if (o.Disk+o.VolumeDisk > 0 || o.CatalogDisk) && os.Geteuid() != 0 {
 		return nil, errors.New("dev cluster: simulated disks need root: run this as root")
 	}
 	dir, err := makeDir(o.Dir)
@@ -107,6 +111,7 @@ func plan(o Options) (*Cluster, error) {
 	s := state{
 		ID: hex.EncodeToString(sum[:4]), Dir: dir,
 		Binary: o.Binary, Flags: o.Flags, Env: o.Env, Netns: o.Netns, Disk: o.Disk, VolumeDisk: o.VolumeDisk,
+		CatalogDisk: o.CatalogDisk,
 	}
 	prefix := netnsPrefix
 	if o.IPv6 {
