@@ -2,7 +2,6 @@ package e2e_test
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -112,14 +111,8 @@ func TestSingleton(t *testing.T) {
 		home = c.ByName(next)
 		c.Healthy(home, "dbdata")
 	}
-	runs := slices.SortedFunc(maps.Values(c.Runs(id)), func(a, b harness.Run) int { return a.Began.Compare(b.Began) })
-	if len(runs) < 6 {
+	if runs := c.ExclusiveRuns(id, time.Time{}); len(runs) < 6 {
 		t.Errorf("recorded only %d runs", len(runs))
-	}
-	for i, r := range runs[1:] {
-		if before := runs[i]; r.Began.Before(before.End) {
-			t.Errorf("instances on %s and %s overlapped for %v", before.Server, r.Server, before.End.Sub(r.Began).Round(time.Millisecond))
-		}
 	}
 }
 

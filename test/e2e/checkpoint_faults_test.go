@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"bytes"
 	"context"
 	"flag"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -151,7 +149,7 @@ func newCheckpointFixture(t *testing.T) *checkpointFixture {
 	startCounter(t, o.Cluster, "2")
 	o.watch = o.Watch(port, o.Servers()...)
 	awaitCount(o.Cluster, o.watch, 3)
-	o.watchSingleGuest()
+	o.WatchExclusive(machine, 5*time.Millisecond)
 	// Fill memory with incompressible data so that saving it takes a while.
 	con := o.Console(o.S(1), machine)
 	con.Send("dd if=/dev/urandom of=/run/noise bs=1M count=40 2>/dev/null; echo filled $((6 * 7))\n")
@@ -305,9 +303,10 @@ func (o *checkpointFixture) settle() {
 		awaitSingleGuest(o.Cluster)
 		return
 	}
-	if n := len(machineGuestPIDs(o.Cluster)); n != 0 {
+	if n := len(harness.Executing(o.QEMUs(machine))); n != 0 {
 		o.T.Errorf("%d guests are running for a machine in state %v, want 0", n, state)
 	}
+	o.Eventually("no frozen guest is left", func() bool { return len(o.QEMUs(machine)) == 0 })
 	o.T.Logf("machine settled in state %v", state)
 	if state == isSuspended {
 		o.Argon(s, "machine", "resume", machine)
@@ -382,47 +381,5 @@ func (o *checkpointFixture) checkSpaceReclaimed() {
 			}
 		}
 		return true
-	})
-}
-
-// machineGuestPIDs returns the PIDs of the machine's guests on all servers.
-func machineGuestPIDs(c *harness.Cluster) []int {
-	var pids []int
-	for _, s := range c.Servers() {
-		found, _ := s.PIDs(devcluster.Guests)
-		for _, pid := range found {
-			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-			if bytes.Contains(line, []byte("guest="+machine)) {
-				pids = append(pids, pid)
-			}
-		}
-	}
-	return pids
-}
-
-// watchSingleGuest checks continuously, until the test ends, that two guests of the machine never
-// run at the same time.
-func (o *checkpointFixture) watchSingleGuest() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for ctx.Err() == nil {
-			if first := machineGuestPIDs(o.Cluster); len(first) > 1 {
-				// Processes that appear in both scans existed at the same time.
-				both := slices.DeleteFunc(machineGuestPIDs(o.Cluster), func(pid int) bool { return !slices.Contains(first, pid) })
-				if len(both) > 1 {
-					o.T.Errorf("%d guests of one machine are running at the same time", len(both))
-					return
-				}
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(5 * time.Millisecond):
-			}
-		}
-	})
-	o.T.Cleanup(func() {
-		cancel()
-		wg.Wait()
 	})
 }

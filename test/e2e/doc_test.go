@@ -45,8 +45,8 @@ func awaitCount(c *harness.Cluster, w *harness.Watcher, n uint64) {
 	}
 }
 
-// countGuests returns the number of guests running on all servers, excluding the servers passed as
-// arguments.
+// countGuests returns the number of guests on all servers, excluding the servers passed as
+// arguments. Frozen guests count.
 func countGuests(c *harness.Cluster, not ...*devcluster.Server) int {
 	c.T.Helper()
 	n := 0
@@ -63,7 +63,8 @@ func countGuests(c *harness.Cluster, not ...*devcluster.Server) int {
 	return n
 }
 
-// awaitSingleGuest waits until exactly one guest runs in the cluster.
+// awaitSingleGuest waits until exactly one guest exists in the cluster, so a frozen guest that was
+// taken over must have been killed.
 func awaitSingleGuest(c *harness.Cluster) {
 	c.T.Helper()
 	c.Eventually("exactly one guest is running", func() bool { return countGuests(c) == 1 })

@@ -20,9 +20,9 @@ func TestNetworkPartition(t *testing.T) {
 }
 
 // serverCutOff partitions a server while its machine writes. The remaining servers, which have
-// quorum, restart the machine elsewhere, and the partitioned server must stop its guest before
-// that. After the partition heals, exactly one guest must run, and no acknowledged counter value
-// may be lost.
+// quorum, restart the machine elsewhere, and the partitioned server must freeze its guest before
+// that. After the partition heals, the frozen guest must be killed, and no acknowledged counter
+// value may be lost.
 func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
@@ -41,16 +41,18 @@ func serverCutOff(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 }
 
 // awaitExclusiveFailover waits until a guest runs on a server other than the machine's original
-// server (home), and checks that the original guest has exited by then. All test servers share one
-// kernel, so the test can tell whether two guest processes existed at the same time.
+// server (home), and checks that the original guest is frozen or has exited by then. All test
+// servers share one kernel, so the test can tell whether two guests executed at the same time. The
+// original must not execute again for the rest of the test.
 func awaitExclusiveFailover(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	t.Helper()
+	c.WatchExclusive(machine, 20*time.Millisecond)
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
-		// Check the other servers first. If a guest is still found on the original server (home)
+		// Check the other servers first. If a guest still executes on the original server (home)
 		// afterwards, the two guests ran at the same time.
 		elsewhere := countGuests(c, home)
-		here := len(guestPIDs(t, home))
+		here := len(executingGuests(t, home))
 		switch {
 		case elsewhere > 0 && here > 0:
 			t.Fatalf("a second guest is running while the guest on %s still runs", home.Name)
@@ -135,11 +137,12 @@ func replicaElsewhere(t *testing.T, c *harness.Cluster, home *devcluster.Server)
 	return nil
 }
 
-// quorumLost kills a majority of the voters. I/O may stall and guests may exit, but when the voters
-// return, everything must recover automatically without data loss.
+// quorumLost kills a majority of the voters. One of them has a replica, so the guest is frozen.
+// When the voters return, the guest must resume without a restart or data loss.
 func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
 	awaitCount(c, w, 10)
+	boot := lastBoot(t, w)
 	var lost []*devcluster.Server
 	for _, s := range c.Servers() {
 		if s != home {
@@ -147,7 +150,7 @@ func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 			must(t, s.Kill(t.Context()))
 		}
 	}
-	c.Eventually("the guest exits when the lease expires", func() bool { return len(guestPIDs(t, home)) == 0 })
+	c.Eventually("the guest is frozen when the lease expires", func() bool { return len(executingGuests(t, home)) == 0 })
 	for _, s := range lost {
 		must(t, s.Start(t.Context()))
 	}
@@ -155,6 +158,9 @@ func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	awaitCount(c, w, 10)
 	c.Healthy(home, machine)
 	awaitSingleGuest(c)
+	if now := lastBoot(t, w); now != boot {
+		t.Errorf("the guest was restarted: boot %s, then %s", boot, now)
+	}
 }
 
 // leaderIsKilled kills the leader while it runs no machine. The machine must not be restarted.

@@ -175,3 +175,11 @@ func guestPIDs(t *testing.T, s *devcluster.Server) []int {
 	must(t, err)
 	return pids
 }
+
+// executingGuests returns a server's guests, except those that are frozen.
+func executingGuests(t *testing.T, s *devcluster.Server) []devcluster.Guest {
+	t.Helper()
+	guests, err := s.Guests()
+	must(t, err)
+	return harness.Executing(guests)
+}

@@ -42,6 +42,8 @@ var longTier = []string{
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
 	// This test requires failover within the lease TTL, which a busy machine cannot guarantee.
 	"TestRedundantNetworks",
+	// Outages that last for minutes in total.
+	"TestOutages",
 }
 
 // clusters holds the idle clusters that tests share.

@@ -28,10 +28,10 @@ func (c *Cluster) AcceptsTCP(address string) bool {
 	return err == nil
 }
 
-// StartEchoServer makes the guest echo the first connection to port 7.
+// StartEchoServer makes the guest echo the next connection to port 7.
 func (k *Console) StartEchoServer() {
 	k.c.T.Helper()
-	k.Send("mkfifo /back; nc -l -p 7 0<>/back 1>/back & sleep 1; echo repeats $((6 * 7))\n")
+	k.Send("rm -f /back; mkfifo /back; nc -l -p 7 0<>/back 1>/back & sleep 1; echo repeats $((6 * 7))\n")
 	k.Expect("repeats 42")
 }
 

@@ -117,14 +117,24 @@ type Watcher struct {
 	seen    []counter.Report
 	highest uint64
 	err     error
+	// advanced is when highest last increased, and longestPause is the longest time between two
+	// increases.
+	advanced     time.Time
+	longestPause time.Duration
 }
 
 // Watch starts a Watcher that runs until the test ends.
 func (c *Cluster) Watch(port int, servers ...*devcluster.Server) *Watcher {
+	return c.WatchPage(port, "", servers...)
+}
+
+// WatchPage is like Watch for a counter that is served at another path, such as "count" in the test
+// app.
+func (c *Cluster) WatchPage(port int, page string, servers ...*devcluster.Server) *Watcher {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &Watcher{cluster: c.Cluster, cancel: cancel}
 	for _, s := range servers {
-		w.urls = append(w.urls, guestURL(s, port))
+		w.urls = append(w.urls, guestURL(s, port)+page)
 	}
 	w.http = c.guestClient()
 	w.wg.Go(func() { w.loop(ctx) })
@@ -176,8 +186,23 @@ func (w *Watcher) record(r counter.Report) {
 	if n := len(w.seen); n > 0 && w.seen[n-1].Boot != r.Boot && r.Found < w.highest && w.err == nil {
 		w.err = fmt.Errorf("guest found %d on disk in boot %s after it had acknowledged %d", r.Found, r.Boot, w.highest)
 	}
-	w.highest = max(w.highest, r.Count)
+	if now := time.Now(); r.Count > w.highest {
+		if w.highest > 0 {
+			w.longestPause = max(w.longestPause, now.Sub(w.advanced))
+		}
+		w.highest, w.advanced = r.Count, now
+	}
 	w.seen = append(w.seen, r)
+}
+
+// LongestPause returns the longest interval between two observed increases of the count since the
+// previous call.
+func (w *Watcher) LongestPause() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	longest := w.longestPause
+	w.longestPause = 0
+	return longest
 }
 
 // Highest returns the highest count acknowledged so far.

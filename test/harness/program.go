@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"os/exec"
@@ -112,6 +113,8 @@ func (c *Cluster) Get(url string) string {
 type Run struct {
 	Server     string
 	Began, End time.Time
+	// LongestPause is the longest interval without output.
+	LongestPause time.Duration
 }
 
 // Runs returns when an app instance ran, for each of its executions on any server. It reads the
@@ -119,25 +122,46 @@ type Run struct {
 // had recorded at the time.
 func (c *Cluster) Runs(instanceID string) map[string]Run {
 	c.T.Helper()
+	return c.RunsSince(instanceID, time.Time{})
+}
+
+// RunsSince is like Runs, but ignores output from before the given time.
+func (c *Cluster) RunsSince(instanceID string, since time.Time) map[string]Run {
+	c.T.Helper()
 	runs := map[string]Run{}
 	for _, s := range c.Servers() {
 		logs := container.New(container.Options{Dir: func(id string) string { return filepath.Join(s.Dir, "containers", id) }})
-		err := logs.ReadLog(c.T.Context(), instanceID, logfile.Query{}, func(l container.Line) error {
+		err := logs.ReadLog(c.T.Context(), instanceID, logfile.Query{Since: since}, func(l container.Line) error {
 			words := strings.Fields(l.Text)
 			if len(words) != 3 || words[0] != "beat" {
 				return nil
 			}
 			r, known := runs[words[1]]
 			if !known {
-				r = Run{Server: s.Name, Began: l.Time}
+				r = Run{Server: s.Name, Began: l.Time, End: l.Time}
 			}
-			r.End = l.Time
+			r.End, r.LongestPause = l.Time, max(r.LongestPause, l.Time.Sub(r.End))
 			runs[words[1]] = r
 			return nil
 		})
 		if err != nil {
 			c.T.Fatal(err)
 		}
+	}
+	return runs
+}
+
+// ExclusiveRuns returns the executions of an app instance since the given time, oldest first. It
+// fails the test if two of them overlapped.
+func (c *Cluster) ExclusiveRuns(instanceID string, since time.Time) []Run {
+	c.T.Helper()
+	runs := slices.SortedFunc(maps.Values(c.RunsSince(instanceID, since)), func(a, b Run) int { return a.Began.Compare(b.Began) })
+	var last Run
+	for _, run := range runs {
+		if run.Began.Before(last.End) {
+			c.T.Errorf("the instance ran on %s and %s at the same time, for %v", last.Server, run.Server, last.End.Sub(run.Began))
+		}
+		last = slices.MaxFunc([]Run{last, run}, func(a, b Run) int { return a.End.Compare(b.End) })
 	}
 	return runs
 }

@@ -86,6 +86,7 @@ func (w *soakEnv) addActiveFaults(on []*devcluster.Server, n int) {
 func (w *soakEnv) inject(ctx context.Context, step Step, on []*devcluster.Server) error {
 	switch step.Fault {
 	case Kill, Quorum:
+		defer w.recordKills(on, time.Now())
 		return each(on, func(s *devcluster.Server) error { return s.Kill(ctx) })
 	case Daemon:
 		return on[0].Kill(ctx, devcluster.Daemon)
@@ -100,9 +101,26 @@ func (w *soakEnv) inject(ctx context.Context, step Step, on []*devcluster.Server
 	case Full:
 		return on[0].Fill(fullDiskFreeBytes)
 	case Power, PowerAll:
+		defer w.recordKills(on, time.Now())
 		return w.cutPower(ctx, on)
+	case CutAll:
+		return w.CutAll(ctx)
+	case Catalog:
+		return w.HangCatalog(ctx)
+	case Partial:
+		return w.Partition(ctx, on[:1], on[1:])
+	case Overload:
+		w.endOverload = w.Oversubscribe(20)
+		return nil
 	}
 	return fmt.Errorf("unknown fault %s", step.Fault)
+}
+
+// recordKills records that servers were killed between the given time and now.
+func (w *soakEnv) recordKills(on []*devcluster.Server, began time.Time) {
+	for _, s := range on {
+		w.kills = append(w.kills, Incident{Server: s.Name, Began: began, End: time.Now()})
+	}
 }
 
 func (w *soakEnv) revert(ctx context.Context, step Step, on []*devcluster.Server) error {
@@ -122,6 +140,14 @@ func (w *soakEnv) revert(ctx context.Context, step Step, on []*devcluster.Server
 		return on[0].Unmute(ctx, on[1])
 	case Full:
 		return on[0].Empty()
+	case CutAll:
+		return w.HealAll(ctx)
+	case Catalog:
+		return w.FreeCatalog(ctx)
+	case Partial:
+		return w.UnmuteAll(ctx) // No other fault is active.
+	case Overload:
+		w.endOverload()
 	}
 	return nil
 }

@@ -3,9 +3,11 @@ package soak
 import (
 	"context"
 	"net/netip"
+	"sync/atomic"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -23,6 +25,9 @@ type floatingIPWorkload struct {
 	o *operator
 	// moved counts the successful migrations during faults.
 	moved int
+	// restarts belongs to watchBoots until that returns. responses counts the guest's reports.
+	restarts  []Restart
+	responses atomic.Uint64
 }
 
 func newFloatingIPWorkload(w *soakEnv, o *operator) *floatingIPWorkload {
@@ -46,6 +51,37 @@ func (v *floatingIPWorkload) run(ctx context.Context) {
 		}
 		v.moved++
 	}
+}
+
+// watchBoots polls the guest until ctx is done, and records each change of its boot ID.
+func (v *floatingIPWorkload) watchBoots(ctx context.Context) {
+	var boot string
+	var pending Restart // describes the current boot
+	for sleep(ctx, 250*time.Millisecond) {
+		asked := time.Now()
+		var holders []string
+		for _, g := range v.w.QEMUs("web") {
+			holders = append(holders, g.Server.Name)
+		}
+		report, err := counter.Parse([]byte(v.w.Get("http://" + siteIP.String() + "/")))
+		if err != nil {
+			continue
+		}
+		if report.Boot != boot {
+			if pending.After = time.Now(); boot != "" {
+				v.restarts = append(v.restarts, pending)
+			}
+			boot, pending.Started = report.Boot, asked
+		}
+		pending.Before, pending.Servers = asked, holders
+		v.responses.Add(1)
+	}
+}
+
+// awaitResponse waits until watchBoots has seen the guest again, so that it misses no restart.
+func (v *floatingIPWorkload) awaitResponse() {
+	before := v.responses.Load()
+	v.w.Eventually("web responds on its floating IP", func() bool { return v.responses.Load() > before+1 })
 }
 
 // checkConnectionSurvives keeps a connection open while the machine migrates after the faults have

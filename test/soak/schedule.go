@@ -12,16 +12,20 @@ type Fault string
 
 // These are the kinds of fault. All except Daemon last for a period of time.
 const (
-	Kill     Fault = "kill"          // kill all processes of a server at once
-	Daemon   Fault = "kill daemon"   // kill only the daemon; the supervisor restarts it
-	Pause    Fault = "pause"         // pause a server, then resume it
-	Cut      Fault = "cut"           // isolate a server in both directions
-	Part     Fault = "part"          // partition two servers from each other
-	Mute     Fault = "mute"          // drop traffic from one server to another
-	Full     Fault = "fill disk"     // fill a server's disk
-	Power    Fault = "cut power"     // cut a server's power, losing unsynced writes
-	Quorum   Fault = "kill majority" // kill three of five servers
-	PowerAll Fault = "cut all power" // cut the power of all servers
+	Kill     Fault = "kill"              // kill all processes of a server at once
+	Daemon   Fault = "kill daemon"       // kill only the daemon; the supervisor restarts it
+	Pause    Fault = "pause"             // pause a server, then resume it
+	Cut      Fault = "cut"               // isolate a server in both directions
+	Part     Fault = "part"              // partition two servers from each other
+	Mute     Fault = "mute"              // drop traffic from one server to another
+	Full     Fault = "fill disk"         // fill a server's disk
+	Power    Fault = "cut power"         // cut a server's power, losing unsynced writes
+	Quorum   Fault = "kill majority"     // kill three of five servers
+	PowerAll Fault = "cut all power"     // cut the power of all servers
+	CutAll   Fault = "cut all links"     // take down all links at once
+	Catalog  Fault = "hang catalog"      // make etcd's disk hang on all voters
+	Partial  Fault = "partial partition" // partition one server from all but one of the others
+	Overload Fault = "oversubscribe"     // run 20 busy processes per CPU
 )
 
 // weights gives the relative frequency of each fault.
@@ -29,14 +33,27 @@ var weights = []struct {
 	fault  Fault
 	weight int
 }{
-	{Kill, 6}, {Daemon, 4}, {Pause, 4}, {Cut, 4}, {Part, 4}, {Mute, 4}, {Full, 3}, {Power, 4}, {Quorum, 1}, {PowerAll, 2},
+	{Kill, 6},
+	{Daemon, 4},
+	{Pause, 4},
+	{Cut, 4},
+	{Part, 4},
+	{Mute, 4},
+	{Full, 3},
+	{Power, 4},
+	{Quorum, 1},
+	{PowerAll, 2},
+	{CutAll, 2},
+	{Catalog, 2},
+	{Partial, 2},
+	{Overload, 1},
 }
 
 // Step is one fault of a schedule.
 type Step struct {
 	At, Lasts time.Duration
 	Fault     Fault
-	Servers   []int // affected servers; for Mute, the first is the muted sender
+	Servers   []int // affected servers; for Mute and Partial, the first is cut off from the others
 }
 
 func (s Step) String() string {
@@ -103,7 +120,9 @@ func affectedCount(f Fault, servers int) int {
 		return 2
 	case Quorum:
 		return servers/2 + 1
-	case PowerAll:
+	case Partial:
+		return servers - 1
+	case PowerAll, CutAll, Catalog, Overload:
 		return servers
 	}
 	return 1

@@ -2,8 +2,6 @@ package soak
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -15,8 +13,8 @@ import (
 // every count that the app has synced and reported must still be on the volume at the app's next
 // start, and two instances must never run at once.
 type singletonWorkload struct {
-	w  *soakEnv
-	id string
+	w        *soakEnv
+	id, name string
 	// reported is the highest count that the app has reported. starts is the number of observed
 	// starts.
 	reported atomic.Uint64
@@ -30,7 +28,8 @@ func newSingletonWorkload(w *soakEnv) *singletonWorkload {
 	if err != nil {
 		w.T.Fatal(err)
 	}
-	return &singletonWorkload{w: w, id: v.GetInstances()[0].GetMachine().GetMeta().GetId()}
+	meta := v.GetInstances()[0].GetMachine().GetMeta()
+	return &singletonWorkload{w: w, id: meta.GetId(), name: meta.GetName()}
 }
 
 // run polls the app through each server in turn until ctx is done.
@@ -50,21 +49,20 @@ func (r *singletonWorkload) run(ctx context.Context) {
 	}
 }
 
-// checkExclusive checks that the app still makes progress and that no two instances ever
-// overlapped.
+// checkExclusive checks that the app still makes progress, that no two instances ever overlapped,
+// and that each restart had a cause.
 func (r *singletonWorkload) checkExclusive() {
 	before := r.reported.Load()
 	r.w.Eventually("db keeps counting", func() bool {
 		now, err := counter.Parse([]byte(r.w.Get("http://" + r.w.S(1).Address + ":8081/count")))
 		return err == nil && now.Count > before
 	})
-	runs := slices.SortedFunc(maps.Values(r.w.Runs(r.id)), func(a, b harness.Run) int { return a.Began.Compare(b.Began) })
-	var last harness.Run
-	for _, run := range runs {
-		if run.Began.Before(last.End) {
-			r.w.T.Errorf("db ran on %s and %s at the same time, for %v", last.Server, run.Server, last.End.Sub(run.Began))
-		}
-		last = slices.MaxFunc([]harness.Run{last, run}, func(a, b harness.Run) int { return a.End.Compare(b.End) })
+	runs := r.w.ExclusiveRuns(r.id, time.Time{})
+	var restarts []Restart
+	for i := 1; i < len(runs); i++ {
+		old := runs[i-1]
+		restarts = append(restarts, Restart{Started: old.Began, Before: old.End, After: runs[i].Began, Servers: []string{old.Server}})
 	}
+	r.w.checkRestarts("instance", r.name, restarts)
 	r.w.logf("db: counted to %d in %d runs", r.reported.Load(), len(runs))
 }

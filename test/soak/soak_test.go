@@ -47,6 +47,9 @@ type soakEnv struct {
 
 	// cuts counts the power cuts after which only flushed data is guaranteed.
 	cuts atomic.Uint64
+	// kills and endOverload belong to the goroutine that runs the schedule.
+	kills       []Incident
+	endOverload func()
 
 	mu           sync.Mutex
 	activeFaults map[string]int // number of active faults per server
@@ -55,7 +58,8 @@ type soakEnv struct {
 // TestSoak injects every kind of fault into five servers while volumes are written, trimmed and
 // flushed, and checks that nothing is lost. Meanwhile a machine with a floating IP migrates, a
 // singleton app increments a counter on its volume, and the instances of another app share a
-// key-value store and a queue on the bus.
+// key-value store and a queue on the bus. The machine and the singleton may lose their memory only
+// when their server is killed or another server takes them over.
 func TestSoak(t *testing.T) {
 	harness.NeedRoot(t)
 	for app, pkg := range map[string]string{"fio": "fio", "mkfs.ext4": "e2fsprogs", "ip": "iproute2"} {
@@ -69,7 +73,7 @@ func TestSoak(t *testing.T) {
 	during := time.Duration(*minutes * float64(time.Minute))
 	t.Logf("to reproduce: make soak MINUTES=%v SEED=%d", *minutes, *seed)
 	w := &soakEnv{
-		Cluster: harness.Up(t, devcluster.Options{Servers: servers, Netns: true, Disk: diskSize}),
+		Cluster: harness.Up(t, devcluster.Options{Servers: servers, Netns: true, Disk: diskSize, CatalogDisk: true}),
 		seed:    *seed, began: time.Now(), activeFaults: make(map[string]int),
 	}
 	w.Argon(w.S(1), "cluster", "set", "--balance", "replicas") // the default setting, which most tests turn off
@@ -99,13 +103,16 @@ func TestSoak(t *testing.T) {
 	working.Go(func() { o.run(ctx) })
 	working.Go(func() { r.run(ctx) })
 	working.Go(func() { v.run(ctx) })
+	working.Go(func() { v.watchBoots(ctx) })
 	if err := w.runSchedule(ctx, Schedule(*seed, servers, during), during); err != nil {
 		t.Error(err)
 	}
 	w.logf("all faults reverted")
 	w.awaitRecovery()
+	v.awaitResponse()
 	stop()
 	working.Wait()
+	w.checkRestarts("machine", "web", v.restarts)
 	v.checkConnectionSurvives()
 	r.checkExclusive()
 	if *keys {
