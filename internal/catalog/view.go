@@ -309,6 +309,9 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 	// since, a watch for the next revision would get no progress notifications.
 	watch := v.store.etcd.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
 	if !late.Stop() {
+		// An unresponsive etcd is no reason to reload the catalog, which would slow the recovery from
+		// a stall. Do not count this attempt.
+		v.resumeAttempts = max(0, v.resumeAttempts-1)
 		return false, fmt.Errorf("catalog: watch did not start within %s", v.idleTimeout())
 	}
 	quiet := time.NewTimer(v.idleTimeout())
