@@ -242,7 +242,7 @@ func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, onStar
 	list = list[max(0, len(list)-backlog):]
 	slices.SortFunc(list, inCommitOrder)
 	from := EventCursor{revision: seen + 1}
-	if len(list) > 0 { // just before the first event, which may not be the first of its transaction
+	if len(list) > 0 { // Start just before the first listed event, which may be in the middle of a transaction.
 		from = list[0].at.before()
 	}
 	if err := onStart(from); err != nil {

@@ -132,7 +132,7 @@ func hideSecrets(tx *bbolt.Tx) error {
 	if b == nil {
 		return fmt.Errorf("etcd database file contains no keys: %w", fs.ErrInvalid)
 	}
-	rewritten := map[string][]byte{} // nil deletes the revision
+	rewritten := map[string][]byte{} // a nil value deletes the revision
 	err := b.ForEach(func(at, value []byte) error {
 		kv := &mvccpb.KeyValue{}
 		if err := proto.Unmarshal(value, kv); err != nil {

@@ -24,7 +24,7 @@ func toOrigin(serverID string) string            { return "origin/" + serverID }
 func toLast(serverID string) string              { return "last/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
-func toAffinityGroup(word string) string         { return "app/" + word } // shares the key space of app IDs
+func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
 func toSecret(name string) string                { return "secret/" + name }
 func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
@@ -45,7 +45,7 @@ const (
 	published      = "published"
 	linkEtcdMember = "seated"
 	ofNIC          = "of-card"
-	anyApp         = "app" // set on every app, unlike the links above
+	anyApp         = "app" // every app has this link, whereas the links above are conditional
 )
 
 func serverLinks(s *argonv1.Server) []string {

@@ -487,7 +487,7 @@ func diffRecord(before, now serverScope, r Ref, servers *roster) (*argonv1.Catal
 func encodeRecord(r Ref, record proto.Message) (*argonv1.CatalogRecord, error) {
 	value, err := proto.Marshal(record)
 	if value == nil {
-		value = []byte{} // the record exists but is empty
+		value = []byte{} // An empty record must be encoded as a non-nil value.
 	}
 	return &argonv1.CatalogRecord{Kind: r.Kind, Id: r.ID, Value: value}, err
 }

@@ -29,7 +29,7 @@ func (s *Store) measure(ctx context.Context, g *Received, d *disk) error {
 		d.virtual = d.size
 		return nil
 	}
-	if err := s.checkCapacity(int64(virtual)); err != nil { // 0 if not yet known
+	if err := s.checkCapacity(int64(virtual)); err != nil { // virtual is 0 if the size is not known yet
 		return err
 	}
 	if out, err := s.run(ctx, g.input(*d), "check", "-q", "--image-opts"); err != nil && !onlyLeaks(err) {

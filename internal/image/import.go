@@ -235,7 +235,7 @@ func (s *Store) ingest(ctx context.Context, g *Received, r Request, progress fun
 		if err != nil {
 			return err
 		}
-		if g.trusted { // only for raw: a qcow2 file's truncation check needs its unpadded length
+		if g.trusted { // Use the padded size only for a raw image: the truncation check of a qcow2 file needs its unpadded length.
 			size = whole
 		}
 	}

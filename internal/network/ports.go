@@ -156,7 +156,7 @@ type listener struct {
 	cancel       context.CancelFunc
 	done         sync.WaitGroup
 
-	// pub is one of pubs, for messages.
+	// pub is any one of the publications in pubs. It is used in messages.
 	pub Publication
 
 	mu sync.Mutex

@@ -141,7 +141,9 @@ func (a *API) checkClientNotRevoked(ctx context.Context, c ops.Caller) error {
 	if rec.GetRevoked() != nil {
 		return errRevoked(c)
 	}
-	if rec == nil && c.By == nil { // a forwarding server could invent any number of clients
+	// Do not record the client of a forwarded call, because the forwarding server could invent any
+	// number of clients.
+	if rec == nil && c.By == nil {
 		a.recordClient(ctx, p, c)
 	}
 	return nil

@@ -155,7 +155,8 @@ func (t *stubStream) Send(res *argonv1.FollowCatalogResponse) error {
 	for _, r := range res.GetRecords() {
 		switch id := r.GetId(); r.GetKind() {
 		case catalog.KindMachine:
-			if delete(t.machines, id); bytes.Contains(r.Value, []byte(s.id)) { // Otherwise the machine belongs to another server.
+			// A record that does not mention this server's ID belongs to another server.
+			if delete(t.machines, id); bytes.Contains(r.Value, []byte(s.id)) {
 				t.machines[id] = st.Machines.Get(id)
 			}
 		case catalog.KindVolume:

@@ -371,7 +371,7 @@ type isFirewallPeer_Kind interface {
 }
 
 type FirewallPeer_MachineId struct {
-	// A request may give the machine's name.
+	// The machine's ID. A request may give the machine's name instead.
 	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3,oneof"`
 }
 

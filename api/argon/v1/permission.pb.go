@@ -163,7 +163,7 @@ func (Audience) EnumDescriptor() ([]byte, []int) {
 type ConfinedAccess int32
 
 const (
-	// Denied.
+	// A confined server may not call the RPC.
 	ConfinedAccess_CONFINED_ACCESS_UNSPECIFIED ConfinedAccess = 0
 	// Allowed. The handler restricts the request and the response to the records that are relevant to
 	// the calling server.

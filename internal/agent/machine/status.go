@@ -182,7 +182,7 @@ func statusEvent(m *argonv1.Machine, old *argonv1.MachineStatus, serverName stri
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-unpaused", "resumed")
 		}
 	case statePaused:
-		if started { // A disk was not ready at startup.
+		if started { // The guest started paused, because a disk was not ready.
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
 				fmt.Sprintf("running on %s (%s), but paused: %s", serverName, record.FormatEnum(now.GetAcceleration()), now.GetReason()))
 		}

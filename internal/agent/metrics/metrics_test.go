@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
-	_ "go.etcd.io/etcd/server/v3/embed" // it shows its figures by itself
+	_ "go.etcd.io/etcd/server/v3/embed" // registers etcd's metrics as a side effect
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"

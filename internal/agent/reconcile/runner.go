@@ -107,7 +107,7 @@ func (rn *Runner) finish(key, step string, err error, cancelled bool) {
 	case err == nil:
 		delete(rn.failed, key)
 	case errors.Is(err, ErrStale):
-		// The view will show the change soon.
+		// The step acted on a stale catalog view. Retry shortly, when the view has caught up.
 		rn.failed[key] = retry{step: step, at: rn.env.Now().Add(StaleRetryDelay)}
 	case !cancelled:
 		r := retry{step: step, failures: rn.failed[key].failures + 1, err: err}

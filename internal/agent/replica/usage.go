@@ -102,7 +102,7 @@ func shouldReport(known, now *argonv1.Usage) bool {
 			return true
 		}
 	}
-	for _, d := range now.GetDisks() { // a retired disk is not included in the totals
+	for _, d := range now.GetDisks() { // Compare each disk too, because the totals omit retired disks.
 		if differsNotably(record.DiskUsage(known, d.GetName()).GetFreeBytes(), d.GetFreeBytes()) {
 			return true
 		}

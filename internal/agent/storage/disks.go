@@ -126,7 +126,7 @@ func (d *Disks) Disks() (list []*argonv1.Disk) {
 	return list
 }
 
-// Retire implements agent/replica.Space.
+// GiveUp removes a disk from this server and closes the disk's replica store.
 func (d *Disks) GiveUp(name string) error {
 	return d.host.Remove(name, func() {
 		if store := d.replicas.Drop(name); store != nil {

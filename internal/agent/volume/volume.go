@@ -187,7 +187,9 @@ func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, 
 		return fmt.Sprintf("volume %s is attached on server %s for machine %s", name, other, m.GetMeta().GetName())
 	}
 	if isPreemptible(st, v) {
-		return "" // The other server releases a maintenance attachment when a user asks for the volume, so it does not block the attach.
+		// The other server attached the volume only for background work, such as a resync, and
+		// detaches it on request.
+		return ""
 	}
 	return fmt.Sprintf("volume %s is attached on server %s, by an NBD connection, an export or an import", name, other)
 }

@@ -142,7 +142,8 @@ func (a *budget) admit(subject string, header []byte, now time.Time) error {
 	}
 	cost := size + idOverhead
 	for _, s := range a.streams {
-		if s.Config.Duplicates > 0 && (s.Config.Mirror != nil || len(s.Config.Sources) > 0) { // this stream may copy the ID
+		// A stream that mirrors or sources another may store a copy of the message ID.
+		if s.Config.Duplicates > 0 && (s.Config.Mirror != nil || len(s.Config.Sources) > 0) {
 			cost += size + idOverhead
 		}
 	}

@@ -40,7 +40,7 @@ func readFrame(r *bufio.Reader) (frame, error) {
 	if err != nil {
 		return frame{}, err
 	}
-	f := frame{verb: verb, subject: args[0], raw: make([]byte, len(line)+size+2)} // with CRLF
+	f := frame{verb: verb, subject: args[0], raw: make([]byte, len(line)+size+2)} // includes the trailing CRLF
 	switch {
 	case len(args) == 4:
 		f.reply = args[1]

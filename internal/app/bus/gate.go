@@ -148,7 +148,7 @@ func (g *gate) copyOutput(output *bufio.Reader) error {
 		if _, err := g.remote.Write(f.raw); err != nil {
 			return err
 		}
-		if f.verb == "PONG" { // the server ignores a PONG that it did not ask for
+		if f.verb == "PONG" { // Forwarding a PONG is harmless: the nats-server ignores one that it did not ask for.
 			g.pongs.Add(1)
 			select {
 			case g.ponged <- struct{}{}:

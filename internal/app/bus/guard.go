@@ -87,7 +87,7 @@ func (g *guard) run(ctx context.Context, ready func()) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	g.conn, g.input = conn, bufio.NewReader(conn)
-	if _, err := g.input.ReadString('\n'); err != nil { // INFO
+	if _, err := g.input.ReadString('\n'); err != nil { // Skip the INFO line with which a NATS server greets each client.
 		return err
 	}
 	const hello = `CONNECT {"verbose":false,"pedantic":false,"headers":true}` + "\r\nSUB " + uncheckedPrefix + "> 1\r\nSUB " + responsePrefix + "> 2\r\nPING\r\n"
@@ -131,7 +131,7 @@ func readMessage(r io.Reader, args []string, hasHeader bool) (message, error) {
 	if err != nil {
 		return message{}, err
 	}
-	data := make([]byte, size+2) // with CRLF
+	data := make([]byte, size+2) // 2 bytes for the trailing CRLF
 	m := message{subject: args[0], header: data[:headerSize], body: data[headerSize:size]}
 	if len(args) == 5 {
 		m.reply = args[2]

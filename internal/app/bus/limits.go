@@ -107,7 +107,8 @@ func (c meteredConn) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	if count > MaxSubscriptions {
-		return 0, errTooManySubscriptions // uncounted stays high, so the next read recounts
+		// The uncounted counter is not reset, so the next read counts the subscriptions again.
+		return 0, errTooManySubscriptions
 	}
 	c.usage.uncounted.Store(0)
 	return n, nil

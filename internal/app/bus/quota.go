@@ -82,7 +82,7 @@ func checkDefinition(subject string, body []byte) (definition, error) {
 
 // checkStream rejects stream settings that would let a stream bypass the limits on messages.
 func checkStream(config server.StreamConfig) error {
-	if n := config.ConsumerLimits.MaxAckPending; n < 0 || n > maxAckPending { // consumers inherit it
+	if n := config.ConsumerLimits.MaxAckPending; n < 0 || n > maxAckPending { // the stream's consumers inherit this limit
 		return errAckPending
 	}
 	for _, subject := range config.Subjects {

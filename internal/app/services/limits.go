@@ -70,7 +70,7 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		_, _ = fmt.Fprintf(conn, "HTTP/1.1 429 Too Many Requests\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n"+
 			`{"error":"too many connections (limit: %d per container)"}`+"\n", MaxConnections)
 		_ = conn.Close()
-		_ = backoff.Sleep(context.Background(), time.Millisecond) // bounds the CPU time that a client can take
+		_ = backoff.Sleep(context.Background(), time.Millisecond) // The delay limits the CPU time that a client can consume.
 	}
 }
 
@@ -132,7 +132,7 @@ func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p httpError) {
 		w.Header().Set("Content-Type", "application/grpc")
 		w.Header().Set("Grpc-Status", strconv.Itoa(int(code)))
 		w.Header().Set("Grpc-Message", p.text)
-		return // a trailers-only response
+		return // the gRPC response consists of trailers only
 	}
 	fail(w, p)
 	_ = http.NewResponseController(w).Flush() // the client may be gone

@@ -159,7 +159,7 @@ func (d *backend) takeTask(w http.ResponseWriter, r *http.Request, q queue) erro
 			_, _ = w.Write(t.body)
 			return nil
 		}
-		// Ignore claims by other workers.
+		// Wait for an event, but ignore the claims of other workers.
 		err = d.awaitEvent(waiting, q.signalPrefix(), revision, func(e *clientv3.Event) bool {
 			return e.Type == clientv3.EventTypeDelete || string(e.Kv.Key) == q.added()
 		}, clientv3.WithPrefix())

@@ -102,7 +102,7 @@ func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	case !h.GetSeed():
 		m.Spec.CloudInit = nil
 	case m.GetSpec().GetCloudInit() == nil:
-		m.Spec.CloudInit = &argonv1.CloudInit{} // the seed disk is present, whatever its contents
+		m.Spec.CloudInit = &argonv1.CloudInit{} // an empty value is enough to record that the guest has a seed disk
 	}
 	return m
 }

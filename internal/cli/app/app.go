@@ -162,7 +162,7 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().Uint32Var(&req.To, "to", 0, "`REVISION` to roll back to (default: the latest that did not fail)")
+	cmd.Flags().Uint32Var(&req.To, "to", 0, "restore this `REVISION` of the app (default: the most recent earlier revision that did not fail)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
 		if _, err := client.Call(ctx, c.Apps.RollBackApp, req); err != nil {

@@ -74,7 +74,9 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 			if l.GetTime() != nil {
 				req.InstanceSince[l.GetInstance()] = timestamppb.New(l.GetTime().AsTime().Add(time.Nanosecond))
 			}
-			return proto.Size(l) == 0 // Resume only after a bookmark: servers that send none ignore InstanceSince.
+			// Resume only after a bookmark (an empty response), because a server that sends no
+			// bookmarks ignores InstanceSince.
+			return proto.Size(l) == 0
 		},
 	}.Run(ctx)
 }

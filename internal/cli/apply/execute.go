@@ -61,7 +61,7 @@ func importImage(ctx context.Context, sess *session.Session, c *client.Client, s
 // runSteps asks the server to run steps, and shows the progress.
 func runSteps(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep) error {
 	if len(steps) == 0 {
-		return nil // a request without steps would run all of them
+		return nil // the server would treat an empty list as a request to run every step
 	}
 	stream, err := c.Resources.Apply(ctx, connect.NewRequest(&argonv1.ApplyRequest{Files: files, Steps: steps}))
 	if err != nil {

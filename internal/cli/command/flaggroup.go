@@ -27,7 +27,7 @@ func GroupFlags(cmd *cobra.Command, groups []FlagGroup) {
 		titles = append(titles, g.Title)
 		for _, name := range g.Flags {
 			if f := cmd.Flags().Lookup(name); f != nil && groupOf(f) == "" {
-				_ = cmd.Flags().SetAnnotation(name, flagGroupsAnnotation, []string{g.Title}) // the flag exists
+				_ = cmd.Flags().SetAnnotation(name, flagGroupsAnnotation, []string{g.Title}) // cannot fail, because the flag exists
 			}
 		}
 	}

@@ -157,7 +157,7 @@ func (s *Server) onOwnDisk(args []string) []string {
 // discards their unsynced writes. The servers can be started again.
 func (c *Cluster) PowerCut(ctx context.Context, servers ...*Server) error {
 	if c.state.Disk == 0 {
-		return errors.New("dev cluster: cannot cut power: the servers have no separate disks")
+		return errors.New("dev cluster: cannot simulate a power loss: the cluster was started without a separate file system for each server (Options.Disk)")
 	}
 	// Run each step on all servers before the next, so that no server sees another one fail.
 	for _, step := range []struct {

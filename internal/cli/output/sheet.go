@@ -177,7 +177,7 @@ func fold(text string, width int) (parts []string) {
 	for len(rest) > width {
 		at := width
 		comma := lastIndex(rest[:width], ",") + 1
-		if comma == 0 && rest[width] == ',' { // only the comma does not fit
+		if comma == 0 && rest[width] == ',' { // the item fits, but its trailing comma does not
 			comma = width
 		}
 		if i := max(comma, lastIndex(rest[:width+1], " ")); i > 0 && (i == comma || i >= width/4) {

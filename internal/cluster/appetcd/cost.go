@@ -165,7 +165,7 @@ func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequ
 	}
 	limit, end := effectiveLimit(r), r.GetRangeEnd()
 	if len(end) == 0 {
-		end = nil // to the store, an empty end means all following keys
+		end = nil // etcd's store treats nil as a single key, but an empty non-nil end as all following keys
 	}
 	for from, count := r.GetKey(), int64(0); loaded <= remaining; {
 		page, err := store.Range(ctx, from, end, options)

@@ -58,7 +58,7 @@ func (w *watchServer) translate(r *etcdserverpb.WatchRequest, count *watchCount)
 		return nil
 	}
 	if len(c.Key) == 0 {
-		c.Key = []byte{0} // etcd accepts an empty key in watches only, and treats it this way.
+		c.Key = []byte{0} // etcd accepts an empty key only in watches, and treats it as the key "\x00".
 	}
 	if c.Key, c.RangeEnd, err = w.interval(c.Key, c.RangeEnd); err == nil {
 		count.request(c, w.prefix)

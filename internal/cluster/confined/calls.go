@@ -70,7 +70,8 @@ func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (
 	if err != nil {
 		return nil, err
 	}
-	st := catalog.NewState() // Only a checkpoint's visibility depends on other records.
+	// An empty state is enough, except for a checkpoint, whose visibility depends on other records.
+	st := catalog.NewState()
 	if req.GetKind() == catalog.KindCheckpoint {
 		if st, err = c.state(ctx, true); err != nil {
 			return nil, err
@@ -125,7 +126,9 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 		}
 		update = append(update, r)
 	}
-	var conflict error // A conflict is kept from decide, which would retry with newer records that cannot resolve it.
+	// Hide a conflict from c.decide, which would retry although newer records cannot resolve the
+	// conflict.
+	var conflict error
 	err := c.decide(ctx, func(st *catalog.State) (err error) {
 		if changed, err = checkUpdate(st, c.caller, update); errors.Is(err, catalog.ErrConflict) {
 			conflict, err = err, nil

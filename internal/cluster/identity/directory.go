@@ -219,7 +219,8 @@ func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
 	}
 }
 
-// AppData returns the data directory of the app etcd with the given ID.
+// AppData returns the data directory of the app etcd, the second etcd cluster that stores the apps'
+// data. The id parameter is that etcd cluster's ID in the cluster record.
 func (d Dir) AppData(id string) string { return filepath.Join(d.Path("keys"), id) }
 
 // ErrUnconfigured is returned before the server has created or joined a cluster.

@@ -45,7 +45,7 @@ func (c *Counter) Release(serverID string, n int) {
 // Limits apply to each server at one port.
 type Limits struct {
 	Connections int
-	// Requests includes open streams.
+	// Requests limits the requests in progress, including open streams.
 	Requests int
 	// Bytes limits the total size of the requests in progress and of the responses that have not
 	// been sent yet.

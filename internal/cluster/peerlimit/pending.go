@@ -53,7 +53,8 @@ func DefaultPending() *Pending {
 
 // Track counts a new connection until the result is closed or marked as authenticated.
 func (p *Pending) Track(conn net.Conn) *PendingConn {
-	address, _, _ := net.SplitHostPort(conn.RemoteAddr().String()) // peers without an IP address share ""
+	// Peers without an IP address are all counted under the empty string.
+	address, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 	c := &PendingConn{Conn: conn, pending: p, address: address}
 	p.mu.Lock()
 	c.enqueue(&p.fair)

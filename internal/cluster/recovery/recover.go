@@ -180,9 +180,10 @@ func (r *Recovery) useSnapshot(raw, source string) error {
 	return nil
 }
 
-// Execute rebuilds the cluster with a new CA and the next incarnation number, and makes the server
-// that owns the data directory its only voter. It changes the directory atomically at the end, and
-// returns the directory to which the previous contents were moved.
+// Execute rebuilds the cluster with this server as its only voter. The rebuilt cluster gets a new
+// CA and a higher incarnation number (the counter that increases with each recovery). Execute
+// prepares the new files in a staging directory, and atomically replaces the contents of the data
+// directory as its last step. It returns the directory in which the old contents are kept.
 func (r *Recovery) Execute(ctx context.Context) (kept string, err error) {
 	own, err := r.serverRecord()
 	if err != nil {

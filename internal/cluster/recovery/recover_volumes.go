@@ -40,7 +40,7 @@ func markUnclean(v *argonv1.Volume) {
 		return
 	}
 	v.Clean = false
-	if v.GetEpoch() == 0 { // epoch 0 always counts as clean
+	if v.GetEpoch() == 0 { // A volume at epoch 0 always counts as cleanly detached, so advance it to epoch 1.
 		v.Epoch, v.Generation, v.EqualBefore = 1, max(v.GetGeneration(), mirror.FirstGeneration), mirror.FirstGeneration
 	}
 }

@@ -149,7 +149,7 @@ func (o Options) clear(ctx context.Context, actions []Action) (done, left []Acti
 		var err error
 		switch {
 		case a.ClearStatus == "" && a.ClearUsage == "" && !a.Balanced:
-		case failed != nil: // skip the rest after a failure, because each attempt would block just as long
+		case failed != nil: // skip the remaining actions after a failure, because each would block just as long
 			err = failed
 		default:
 			err = o.clearFor(ctx, a)

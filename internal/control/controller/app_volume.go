@@ -83,8 +83,9 @@ func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, er
 	return a, nil
 }
 
-// putInstance adds the changed instance m to action a, which updateInstance returned, so that both
-// are committed in one transaction.
+// putInstance plans an update of the instance's record m. The caller passes the Action that
+// updateInstance returned, which holds the changes to the instance's volumes. putInstance adds m to
+// that Action, so that the instance and its volumes are committed in one transaction.
 func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
 	p.ledger.PutMachine(m)
 	a.Why = fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), what)

@@ -59,7 +59,7 @@ func (c *check) missed(ctx context.Context, p *Planner, s planInput) []Action {
 			ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 			defer cancel()
 			c.ahead = c.sync(ctx) != nil
-			c.found <- f // retry with the next snapshot
+			c.found <- f // put the result back, to retry with the next catalog state
 			return nil
 		}
 		c.found, c.next = nil, time.Now().Add(max(checkInterval, checkCostRatio*f.took))

@@ -129,7 +129,7 @@ func TestServerLossAndReturnEvents(t *testing.T) {
 		seen = seen.Observe(f.State, now)
 		lease := catalog.Ref{Kind: catalog.KindLease, ID: "a"}
 		plan = p.Plan(f.State, catalog.Changes{Refs: map[catalog.Ref]struct{}{lease: {}}}, now, seen)
-		f.State = f.Clone() // the planner keeps the old one
+		f.State = f.Clone() // the planner retains the previous state, so modify a copy
 		if got := reasons(plan); !slices.Equal(got, want) {
 			t.Errorf("events %v when %s, want %v", got, what, want)
 		}

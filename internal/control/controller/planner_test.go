@@ -311,7 +311,7 @@ func (w *randomCluster) settle() int {
 		w.now = w.now.Add(time.Millisecond)
 		w.seen = w.seen.Observe(w.State, w.now)
 		plan := w.planner.Plan(w.State, w.changes, w.now, w.seen)
-		w.State = w.Clone() // the planner keeps the old one
+		w.State = w.Clone() // the planner retains the previous state, so modify a copy
 		w.changes = catalog.Changes{}
 		changed := 0
 		for _, a := range plan {

@@ -59,7 +59,7 @@ func (q *workQueue) advance(st *catalog.State, now time.Time, seen Observation) 
 func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) todo {
 	t := todoOf()
 	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]
-	// A clock step changes which records are due.
+	// Detect a jump of the wall clock, which changes which records are due.
 	set := now.Round(0).Sub(q.lastTime.Round(0)) - now.Sub(q.lastTime)
 	if t.reset = q.last == nil || changes.All || settings || set.Abs() > time.Second; t.reset {
 		waiting := slices.Collect(maps.Keys(q.waiting))
@@ -78,11 +78,15 @@ func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Ti
 	if q.backlog = q.backlog[n:]; len(q.backlog) == 0 {
 		q.backlog = nil
 	}
-	for r := range changes.Refs { // use the previous state too, because a record that is no longer linked may have been waiting for this one
+	// Check the previous state too: a record that used to refer to the changed record may have been
+	// waiting for it.
+	for r := range changes.Refs {
 		if was, is := q.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
-			continue // records waiting for capacity are planned every time
+			continue // Only the load changed, and records that wait for capacity are replanned in every pass anyway.
 		}
-		if r.Kind != catalog.KindLease { // for a lease the previous state is not needed: a record that left the server has changed itself
+		// A lease needs no previous state, because any record that left its server is itself among
+		// the changes.
+		if r.Kind != catalog.KindLease {
 			t.changed(q.last, r)
 		}
 		t.changed(st, r)

@@ -165,7 +165,7 @@ func TestScrubsAreDueOneByOne(t *testing.T) {
 	if actions := f.plan(time.Second); len(actions) > 0 {
 		t.Errorf("planned a concurrent scrub: %+v", actions)
 	}
-	f.dead("a") // v cannot be scrubbed now; w is on a too, so move it
+	f.dead("a") // Volume "v" cannot be scrubbed now. Volume "w" is also on server "a", so move it.
 	f.Volumes.Get("w").Replicas[0].ServerId = "b"
 	if next := only[*argonv1.Volume](t, f.planVolumes(time.Second)); next.GetMeta().GetName() != "w" {
 		t.Errorf("planned %v", next)

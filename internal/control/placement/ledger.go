@@ -166,7 +166,7 @@ type candidate struct {
 	kvm, networks, apps bool
 	// place is the candidate's index in Ledger.all, and zone is its zone's number.
 	place, zone int32
-	// Free capacity.
+	// These fields hold the server's free capacity.
 	cpus         uint32
 	memory, disk uint64
 	// incoming is the data still to be copied to the server's disks, in bytes.

@@ -36,12 +36,12 @@ func (l *Ledger) Margin() *Margin {
 // Add includes a workload that would have to restart on another server if its current server
 // failed.
 func (m *Margin) Add(d Demand) {
-	must, only, _ := d.conditions(m.ledger.st) // Covers handles the error
+	must, only, _ := d.conditions(m.ledger.st) // Margin.Covers reports this error later.
 	kind := kindOfDemand{Need: d.Need, only: only}
 	for _, c := range must {
 		kind.conditions += c.none.Error()
 	}
-	if d.Started != nil { // the condition's message does not identify the CPU
+	if d.Started != nil { // Add the active hardware to the key, because the error text does not identify the CPU model.
 		kind.conditions += fmt.Sprint(d.Started)
 	}
 	m.kinds[kind] = d

@@ -119,7 +119,8 @@ func (w *walk) masquerade(on *argonv1.Server, by Route) bool {
 	name := on.GetMeta().GetName()
 	switch w.source = by.Source; {
 	case by.Unknown:
-		w.source, _ = netip.ParseAddr(on.GetAddress()) // most servers have only this address
+		// Assume the server's main address, which for most servers is the only one.
+		w.source, _ = netip.ParseAddr(on.GetAddress())
 		return w.hop("egress from %s with a server address as source", name)
 	case by.Device == "":
 		return w.stop("server %s has no route to %s: see `ip route` there", name, w.To)

@@ -42,8 +42,9 @@ func NewSimulation(st *catalog.State, now time.Time) *Simulation {
 	if p.State.Cluster.Settings == nil {
 		p.State.Cluster.Settings = &argonv1.Settings{}
 	}
-	p.State.Cluster.Settings.ScrubOff = true                           // there are no disks to scrub
-	p.seen = controller.Observation{}.Observe(st, now.Add(-time.Hour)) // no server counts as recently joined
+	p.State.Cluster.Settings.ScrubOff = true // there are no disks to scrub
+	// Backdate the observation, so that no server counts as recently joined.
+	p.seen = controller.Observation{}.Observe(st, now.Add(-time.Hour))
 	return p
 }
 

@@ -142,7 +142,7 @@ func (d *Device) Resize(size int64) error {
 func (d *Device) reconfigure(what func(*netlink.AttributeEncoder)) error {
 	_, err := d.devices.module.execute(cmdReconfigure, func(a *netlink.AttributeEncoder) {
 		a.Uint32(attrIndex, d.number)
-		a.String(attrBackendIdentifier, d.devices.owner) // The kernel rejects the request without it.
+		a.String(attrBackendIdentifier, d.devices.owner) // The kernel rejects a request that lacks the backend identifier.
 		what(a)
 	})
 	if err != nil {

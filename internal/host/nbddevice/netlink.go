@@ -15,14 +15,14 @@ import (
 // This file implements the netlink interface of the nbd module. Names and numbers are from
 // linux/nbd-netlink.h.
 
-// Commands.
+// These are the netlink commands of the kernel's NBD driver.
 const (
 	cmdConnect     = 1
 	cmdDisconnect  = 2
 	cmdReconfigure = 3
 )
 
-// Attributes.
+// These are the netlink attributes of the kernel's NBD driver.
 const (
 	attrIndex             = 1
 	attrSizeBytes         = 2

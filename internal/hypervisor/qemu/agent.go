@@ -113,7 +113,7 @@ func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 			}
 		}
 		if answered == 0 {
-			return refused // the guest is frozen, or all commands are disabled
+			return refused // no command succeeded: the guest's file systems are frozen, or all commands are disabled
 		}
 		if system.Pretty == "" {
 			system.Pretty = strings.TrimSpace(system.Name + " " + system.Version)

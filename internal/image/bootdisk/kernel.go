@@ -68,7 +68,7 @@ const (
 
 // linux is a kernel image that is ready to be loaded.
 type linux struct {
-	// setup is setupSize bytes long.
+	// The setup field is setupSize bytes long.
 	setup, rest []byte
 	// free is the lowest address above the memory that the kernel uses during startup.
 	free uint32

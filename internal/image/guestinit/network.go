@@ -101,7 +101,7 @@ func maintainLease(nic netlink.Link, request func(context.Context, string) (leas
 		}
 		select {
 		case first <- struct{}{}:
-		default: // another lease was first
+		default: // an earlier DHCP lease has already been signaled
 		}
 		time.Sleep(max(l.duration/2, dhcpRetryInterval))
 	}

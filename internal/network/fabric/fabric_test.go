@@ -282,7 +282,7 @@ func TestRate(t *testing.T) {
 	s.apply(viewFrom("192.0.2.1", where))
 	begun := time.Now()
 	for range 10 {
-		checkReachable(t, db, web) // 100,000 bytes
+		checkReachable(t, db, web) // each call transfers 100,000 bytes
 	}
 	if took := time.Since(begun); took < time.Second {
 		t.Errorf("received a million bytes in %v, want at least 1s", took)

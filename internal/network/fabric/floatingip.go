@@ -192,7 +192,7 @@ func (k *kernel) addFloatingIPs(taps map[string]netlink.Link, has map[tapAddress
 func tapAddr(ip netip.Addr) *netlink.Addr {
 	size := ip.BitLen()
 	a := &netlink.Addr{IPNet: &net.IPNet{IP: ip.AsSlice(), Mask: net.CIDRMask(size, size)}, Scope: unix.RT_SCOPE_HOST}
-	if ip.Is6() { // IPv6 source selection avoids only deprecated addresses
+	if ip.Is6() { // Mark the address as deprecated, which is the only way to keep IPv6 from choosing it as a source.
 		a.Flags, a.ValidLft, a.PreferedLft = unix.IFA_F_NODAD, math.MaxUint32, 0
 	}
 	return a

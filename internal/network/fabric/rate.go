@@ -24,7 +24,8 @@ func (k *kernel) setRateLimit(tap netlink.Link, rate uint64) error {
 	}
 	queue := &netlink.Tbf{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: index, Handle: netlink.MakeHandle(1, 0), Parent: netlink.HANDLE_ROOT}}
 	if rate == 0 {
-		if err := k.handle.QdiscDel(queue); err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) { // there was no limit
+		// ENOENT and EINVAL mean that no limit was set.
+		if err := k.handle.QdiscDel(queue); err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) {
 			return fmt.Errorf("remove rate limit: %w", err)
 		}
 	} else {

@@ -14,7 +14,7 @@ import (
 // Location is the device that holds an address or route: the NIC or its bridge.
 type Location uint8
 
-// The locations.
+// The possible values of Location.
 const (
 	OnNIC Location = iota
 	OnBridge
@@ -47,7 +47,7 @@ type Step struct {
 // Verb is the operation of a step.
 type Verb uint8
 
-// The operations.
+// The possible values of Verb.
 const (
 	CreateBridge Verb = iota
 	JoinBridge

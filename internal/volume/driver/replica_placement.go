@@ -241,7 +241,7 @@ func (p Pass) removalOrder(v *argonv1.Volume, good []*argonv1.Replica) func(a, b
 		case !slices.Contains(good, r):
 			return 1
 		case p.State.Servers.Get(r.GetServerId()).GetDrain() != nil:
-			return 2 // its server may be powered off at any time
+			return 2 // the replica's server is being drained, and may be powered off at any time
 		}
 		return 3
 	}

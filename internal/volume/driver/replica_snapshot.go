@@ -70,10 +70,10 @@ func (p Pass) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
 	})
 }
 
-// dropUnusedBase clears a volume's base once no replica reads from it. A volume that has never been
-// attached needs an extra step. Its new replicas would normally be created from the base and
-// assumed to be in sync, which is wrong once the base is gone. dropUnusedBase therefore marks it as
-// previously attached, so that new replicas are resynced instead.
+// dropUnusedBase removes a clone's reference to its base (an image or snapshot) once no replica
+// reads from the base. If the volume has never been attached (epoch 0), dropUnusedBase also
+// advances it to epoch 1. At epoch 0, a new replica is created from the base and is assumed to be
+// in sync, which would be wrong without a base. From epoch 1 on, a new replica is resynced instead.
 func (p Pass) dropUnusedBase(v *argonv1.Volume) {
 	if !baseUnused(v) {
 		return

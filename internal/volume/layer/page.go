@@ -90,7 +90,7 @@ func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (state pair
 			case blank(b):
 			case binary.LittleEndian.Uint32(b[offSectorSum:]) != sectorSum(b, page, s):
 				bad = true
-			case n.boot != 0 && n.boot != boot: // provisional in another boot, so no longer reliable
+			case n.boot != 0 && n.boot != boot: // the sector was provisional in an earlier boot, so it is no longer reliable
 			case n.number > newest.number && n.number <= upTo:
 				newest = n
 				parseRows(b, into)

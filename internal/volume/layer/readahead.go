@@ -81,7 +81,7 @@ func (r *readAhead) recordIfNoPrefetch(off, n int64) bool {
 // that region. The caller must hold the commit lock.
 func (b *batch) stampEnd(r *request) int64 {
 	s, end := &b.f.commit.stream, r.off+r.n
-	if r.p == nil || b.c.where != nil { // with layers, stamps can wait for the next flush
+	if r.p == nil || b.c.where != nil { // If the volume has several layers, the stamps can wait for the next flush.
 		return end
 	}
 	if b.marks[int((end-1)/b.g.region)].stamp >= r.stamp || b.f.stamped(b.c, b.g, r.off, r.n, r.stamp) {

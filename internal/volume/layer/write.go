@@ -234,7 +234,7 @@ type request struct {
 	thin     bool   // punch holes for zero pages
 	copyOnly bool   // write nothing; only copy the blocks up
 
-	recent *recentWrites // recent writes of the generation; nil if unknown
+	recent *recentWrites // recent writes in the current generation; nil if unknown
 
 	below []fetched // blocks fetched for copy-up
 	rest  []span    // parts of the range left to write after the commit

@@ -185,7 +185,7 @@ func TestViewAdmitsThePrimaryWhileTheCatalogStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGuardedReplica(t, attachedTo("a", 5), attachedTo("b", 6))
 		g.store.Catalog = stalledCatalog{onRead: func() { g.view.Put(attachedTo("b", 6)) }}
-		start := time.Now() // the bubble's clock advances only while every goroutine is blocked
+		start := time.Now() // synctest's clock advances only while every goroutine is blocked
 		if _, err := hello(g.connect(mirror.Peer{ServerID: "b"}), 6, 0); err != nil || time.Since(start) > 0 {
 			t.Errorf("hello = %v after %v, want success without waiting for the catalog", err, time.Since(start))
 		}

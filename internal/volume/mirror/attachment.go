@@ -355,8 +355,9 @@ func (a *Attachment) meet(r *Rendezvous) {
 
 var errNoGroup = errors.New("group snapshots are not supported by this attachment")
 
-// finish executes the final effects. It closes every connection and then completes the outstanding
-// requests.
+// finish shuts the attachment down. It waits for the last actions (Effects) that the Core requests,
+// and executes them in two steps: first it closes every replica connection, and then it completes
+// the outstanding client requests.
 func (a *Attachment) finish() {
 	defer close(a.done)
 	rest := <-a.last
@@ -418,7 +419,7 @@ func (a *Attachment) propose() {
 		case err == nil:
 			a.run(func(now time.Duration) []Effect {
 				a.seen = max(a.seen, v.GetMeta().GetRevision())
-				if a.opts.RollEvery != nil { // starting a new generation always begins with a record update
+				if a.opts.RollEvery != nil { // Refresh the interval here, because each new generation begins with a record update.
 					a.core.SetRollEvery(a.opts.RollEvery())
 				}
 				return a.core.Committed(now, v)

@@ -22,7 +22,8 @@ type Effect struct {
 	// session as cleanly closed.
 	Dial, Hangup, Drop, Clean bool
 
-	// Complete completes the request with Err.
+	// Complete asks the caller to finish this client request, with Err as its result (nil for
+	// success).
 	Complete *volume.Request
 	Err      error
 

@@ -19,7 +19,7 @@ type lock uint8
 const (
 	// unlocked is for data that is immutable or whose changes do not matter.
 	unlocked lock = iota
-	// shared allows concurrent reads.
+	// shared is the lock mode that allows concurrent reads.
 	shared
 	// quiesced is the lock mode that allows concurrent reads but no other operation. It is used to
 	// capture the whole volume at one point in time.
@@ -43,7 +43,7 @@ const (
 	// everyone selects the same replicas as the writers constant, plus the resyncing replicas that
 	// are still copying a snapshot.
 	everyone
-	// targetOnly is the replica being resynced.
+	// targetOnly selects only the replica that is being resynced.
 	targetOnly
 )
 
@@ -397,7 +397,8 @@ func (c *Core) anyFull() bool {
 }
 
 func (c *Core) noteFull(o *op, p *peer) {
-	if s := c.take.snapshot; o.verb == wire.Prepare && s != nil { // no client waits for Prepare
+	// No client request waits for a Prepare, so only the snapshot is delayed.
+	if s := c.take.snapshot; o.verb == wire.Prepare && s != nil {
 		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()), "snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server", s.GetName(), p.id)
 		return
 	}

@@ -27,7 +27,7 @@ const (
 	// A joining replica has been fully copied. It must respond to every request from now on, and
 	// enters the set once it has been flushed.
 	joining
-	// A member is in the in-sync set.
+	// member is the role of a replica that is in the in-sync set.
 	member
 	// A leaving replica is still in the catalog's in-sync set, so no request is acknowledged until
 	// it has been removed there. The proposal that removes it is pending or will follow.
@@ -65,9 +65,9 @@ type peer struct {
 
 	// These fields hold the replica's resync state. The run field numbers the resync attempts, so
 	// that operations from an earlier attempt can be recognized.
-	behind   bool // the record calls for a resync
+	behind   bool // the volume's record says that the replica needs a resync
 	run      int
-	copy     *resyncState // nil if outside, member or leaving
+	copy     *resyncState // nil if the replica's role is outside, member or leaving
 	nextCopy time.Duration
 	caughtUp bool // a joining replica is ready to enter the set
 }

@@ -103,8 +103,9 @@ func (l *remoteLink) bulkConn() *replicaConn {
 	if len(l.extra) > 0 {
 		best = slices.MinFunc(l.extra, func(a, b *replicaConn) int { return cmp.Compare(a.load.Load(), b.load.Load()) })
 	}
-	// Do not open another connection if the session ID is 0. A handshake with that ID would seal
-	// the replica again, which would end the current session.
+	// Open another connection if even the least loaded one is saturated. This requires the session
+	// ID that the replica assigned, so skip it if the replica assigned none (ID 0). The replica
+	// would treat a handshake with ID 0 as the start of a new session, and end the current one.
 	if best.load.Load() >= saturatedBytes && len(l.extra) < l.remote.ExtraConns && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
 		l.joining = true
 		l.wg.Go(l.join)

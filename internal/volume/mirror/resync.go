@@ -156,7 +156,7 @@ func (c *Core) nextPhase(p *peer) {
 	if cp.view = c.nextView(p); cp.view != nil {
 		p.role = catching
 		if cp.base != 0 && cp.view.GetGeneration() <= cp.base {
-			cp.base = 0 // the replica should already have had this snapshot
+			cp.base = 0 // Do a full copy: the replica lacks a snapshot that predates the base of the incremental resync.
 		}
 		return
 	}
@@ -188,7 +188,7 @@ func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 		}
 		cp := p.copy
 		p.role, cp.view = catching, s
-		p.run++ // chunks waiting for their lock would read post-snapshot writes
+		p.run++ // Invalidate the chunks that wait for their lock, because they would read writes made after the snapshot.
 		c.dropBlocked(p)
 		cp.cursor, cp.chunks, cp.listing = 0, 0, false
 		if cp.listedTo < c.cfg.Size {

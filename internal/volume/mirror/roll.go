@@ -20,7 +20,7 @@ type clock struct {
 	// used is true if it is worth starting a new generation, because a write was stamped with the
 	// current one or a replica joined the in-sync set.
 	used bool
-	// last is the start time of the last roll.
+	// last is when the latest roll to a new generation started.
 	last time.Duration
 	// rollingTo is the new generation that the primary is switching to, or 0 if no switch is in
 	// progress. The switch first waits for all modifying operations whose ID is at most the mark
@@ -89,7 +89,7 @@ func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {
 	}
 }
 
-// rollFlushed completes a roll.
+// rollFlushed completes the roll to a new generation after its flush.
 func (c *Core) rollFlushed(o *op) {
 	k := &c.clock
 	if k.flush != o {

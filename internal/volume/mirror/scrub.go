@@ -78,7 +78,7 @@ func (c *Core) tryScrub() {
 			return
 		}
 		if n, hole := s.batch(c.cfg.Grain, size); n > 0 {
-			if !hole { // Compensate for a late tick.
+			if !hole { // Rate-limit reads of data, allowing for a tick that came late.
 				s.next = max(s.next, c.now-tick) + time.Duration(float64(n)/float64(c.cfg.ScrubRate)*float64(time.Second))
 			}
 			c.submit(c.sumsOp(s.cursor, n, c.compareSums))
@@ -195,7 +195,7 @@ func (o *op) anyBits() []byte {
 		}
 		for i := range bits {
 			list[i] |= bits[i]
-			if o.missing { // The successor is gone, so the shared regions must be compared too.
+			if o.missing { // The snapshot's successor is gone, so the regions that the two shared must be compared too.
 				list[i] = 0xff
 			}
 		}

@@ -39,7 +39,7 @@ type lag struct {
 	backoffUntil time.Duration
 }
 
-// reset starts a new run.
+// reset starts a new streak of late responses. It keeps the strike count and the backoff.
 func (l *lag) reset(now time.Duration) {
 	*l = lag{from: now, until: now, strikes: l.strikes, backoffUntil: l.backoffUntil}
 }

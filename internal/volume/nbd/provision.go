@@ -21,7 +21,8 @@ func (c *conn) provision(r *request) error {
 		w.Data = zeros[:w.Len]
 		c.device.Submit(&w)
 		err := <-done
-		r.dev.Retained = r.dev.Retained || w.Retained // A retained buffer is only read, so the next chunk can reuse it.
+		// A device that retains the buffer of zeros only reads it, so the next chunk can reuse it.
+		r.dev.Retained = r.dev.Retained || w.Retained
 		if err != nil {
 			return err
 		}

@@ -315,7 +315,7 @@ func TestBeginSync(t *testing.T) {
 	begin(s, 20, 30, false)
 	begin(s, 0, 30, true)
 	d.must(s.WriteAt(sector, 0, 31, false))
-	begin(s, 29, 32, true) // The replica was emptied after this base.
+	begin(s, 29, 32, true) // The replica was emptied after generation 29, the base of this resync.
 	d.must(s.WriteAt(sector, 0, 33, false))
 	begin(s, 32, 34, false)
 	d.must(s.EndSync())

@@ -103,7 +103,7 @@ type serverConn struct {
 	workers sync.WaitGroup
 
 	mu      sync.Mutex
-	started int    // number of workers started, which is one more than the highest value of busy
+	started int    // number of workers started: one more than the peak of the busy field
 	busy    int    // workers that are executing a request
 	backlog []*job // requests queued because depth workers were busy
 
@@ -440,7 +440,7 @@ func (c *serverConn) execute(j *job) {
 	if n := j.head.ResponseBytes(); n > 0 {
 		j.alloc(int(n))
 		if j.head.Verb == wire.Changed {
-			clear(j.data) // Changed only sets bits.
+			clear(j.data) // The buffer must start zeroed, because a Changed request sets bits but never clears them.
 		}
 	}
 	j.m = j.head.Message(j.data)

@@ -54,7 +54,8 @@ func (l *loopFrontend) path() string          { return l.held.Name() }
 func (l *loopFrontend) gone() <-chan struct{} { return l.ended }
 
 func (l *loopFrontend) grow(bytes int64) error {
-	if err := os.Truncate(l.file(), bytes); err != nil { // file.SetAttr queries the volume's size
+	// The truncation makes the FUSE server (file.SetAttr) query the volume's new size.
+	if err := os.Truncate(l.file(), bytes); err != nil {
 		return err
 	}
 	return unix.IoctlSetInt(int(l.held.Fd()), unix.LOOP_SET_CAPACITY, 0)

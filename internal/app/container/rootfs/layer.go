@@ -108,7 +108,7 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 		return err
 	}
 	for p := at; !u.created[p]; p = path.Dir(p) {
-		u.created[p] = true // including its parent directories
+		u.created[p] = true // mark the entry and each of its parent directories
 	}
 	return u.create(at, h, content)
 }

@@ -39,7 +39,8 @@ func openLayer(l v1.Layer) (io.ReadCloser, error) {
 		return nil, err
 	}
 	input := bufio.NewReader(compressed)
-	if magic, _ := input.Peek(len(zstdMagic)); string(magic) != zstdMagic { // a read error recurs below
+	// A read error is ignored here, because the next read returns it again.
+	if magic, _ := input.Peek(len(zstdMagic)); string(magic) != zstdMagic {
 		_ = compressed.Close()
 		return l.Uncompressed()
 	}

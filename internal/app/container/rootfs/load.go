@@ -237,7 +237,7 @@ func scan(file string) (tarFiles, error) {
 			return t, err
 		}
 		if dataEnd = at; h.Typeflag == tar.TypeReg && h.PAXRecords["GNU.sparse.size"]+h.PAXRecords["GNU.sparse.realsize"] == "" {
-			dataEnd += h.Size // the size of a sparse file is not its length in the archive
+			dataEnd += h.Size // Sparse files are excluded, because their size differs from their length in the archive.
 		}
 		if h.Typeflag == tar.TypeSymlink || h.Typeflag == tar.TypeLink {
 			t.links++

@@ -165,7 +165,7 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 	pidFile := r.file("pid")
 	defer os.Remove(pidFile)
 	cmd := exec.Command("runc")
-	// A nil *os.File would be a non-nil io.Reader.
+	// Check first, because a nil *os.File would become a non-nil io.Reader.
 	if stdio[0] != nil {
 		cmd.Stdin = stdio[0]
 	}

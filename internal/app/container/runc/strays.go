@@ -29,7 +29,7 @@ func processes() (map[int]bool, error) {
 // have been reaped (zap_pid_ns_processes), so a single unreaped child would block that report
 // forever.
 func reapStrays(before map[int]bool) error {
-	for again := true; again; { // a stray may have forked in the meantime
+	for again := true; again; { // repeat, because a stray process may have forked in the meantime
 		now, err := processes()
 		if err != nil {
 			return err

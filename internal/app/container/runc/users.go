@@ -109,7 +109,7 @@ func openRegular(dir *os.Root, name string) (*os.File, error) {
 func (u Users) Chown(who specs.User, files ...*os.File) error {
 	for _, f := range files {
 		about, err := f.Stat()
-		if err == nil && about.Mode()&os.ModeNamedPipe != 0 { // anything else may be the host's /dev/null
+		if err == nil && about.Mode()&os.ModeNamedPipe != 0 { // only pipes, because any other file may be the host's /dev/null
 			err = f.Chown(int(u.First+who.UID), int(u.First+who.GID))
 		}
 		if err != nil {

@@ -14,7 +14,7 @@ import (
 // This file sets up the shim's private namespaces, in which the container is created. They are
 // released when the shim exits for any reason.
 
-// Directories under runc.Dir.
+// These directories are under runc.Dir.
 const (
 	sysfsDir  = runc.Dir + "/sys"
 	mountsDir = runc.Dir + "/mounts"

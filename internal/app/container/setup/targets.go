@@ -114,7 +114,8 @@ func (t *mountTable) readlink(name string) (string, error) {
 		if !isUnder(name, m.Destination) {
 			continue
 		}
-		if name == m.Destination || m.Type != "bind" { // a mount point, or a new file system
+		// name is the mount point itself, or is in a file system that is not a bind mount.
+		if name == m.Destination || m.Type != "bind" {
 			return "", nil
 		}
 		source, rest = m.Source, strings.TrimPrefix(name, m.Destination)

@@ -111,7 +111,7 @@ func diskWarnings(st *catalog.State, s *argonv1.Server) (w []*argonv1.Hint) {
 func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 	id, drain := s.GetMeta().GetId(), s.GetDrain()
 	for _, risk := range placement.ShutdownRisks(st, id) {
-		evacuated := risk.Data && drain.GetEvacuate() // the evacuation is listed instead
+		evacuated := risk.Data && drain.GetEvacuate() // the pending evacuation is listed instead of this risk
 		if !evacuated && (risk.Temporary || !drain.GetAllowDowntime()) {
 			waits = append(waits, risk.Text)
 		}

@@ -71,7 +71,7 @@ func (s Bootstrap) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1
 		return nil, err
 	}
 	if req.GetAddress() == "" || req.GetToken() == "" {
-		return nil, ops.Errorf(ops.ReasonInvalid, "joining requires the address of a server with the vote role and a join token").
+		return nil, ops.Errorf(ops.ReasonInvalid, "joining requires a join token and the address of a server that has the vote role").
 			Suggest(ops.Remedy(ops.ActionCreate, "token", ""))
 	}
 	return s.Local.Join(ctx, req)

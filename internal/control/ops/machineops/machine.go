@@ -159,7 +159,7 @@ func claimVolume(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, volume
 	}
 	// Write the volume so that a concurrent claim or removal conflicts with this transaction.
 	v = proto.CloneOf(v)
-	if owns { // the import is complete
+	if owns { // the machine takes over an imported volume, which is no longer temporary
 		v.OwnerMachineId, v.TemporaryFor = m.GetMeta().GetId(), nil
 	}
 	if err := cmp.Or(volumeops.CheckFree(st, v, "create machine "+m.GetMeta().GetName()), volumeops.CheckImportComplete(v)); err != nil {

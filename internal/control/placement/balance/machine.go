@@ -61,7 +61,7 @@ func (b *balance) bestMachineMove(m *argonv1.Machine, from, rule string) (best M
 		b.spent += len(b.loads)
 		to, err := b.ledger.Place(d)
 		if err != nil {
-			return best, ok // the remaining demands would fail too
+			return best, ok // the remaining placement attempts would fail too
 		}
 		if to == best.To || b.ledger.RanksWorse(d, to, cmp.Or(best.To, from)) {
 			continue

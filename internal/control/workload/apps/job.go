@@ -3,7 +3,7 @@ package apps
 import (
 	"fmt"
 	"time"
-	_ "time/tzdata" // any server may have to begin a job, also one without that package
+	_ "time/tzdata" // embed the time zone database, because a server that schedules a cron job may lack one
 
 	"github.com/robfig/cron/v3"
 

@@ -64,7 +64,7 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 		return placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: v.GetStorage()})
 	}
 	if err := driver.For(v).Place(v, choose, now); err != nil {
-		return nil, fmt.Errorf("no capacity for the machine's memory: the checkpoint needs a volume to store it: %w", err)
+		return nil, fmt.Errorf("create checkpoint volume: the disks have no capacity for the machine's memory dump: %w", err)
 	}
 	return v, nil
 }

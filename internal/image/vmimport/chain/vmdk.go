@@ -96,7 +96,9 @@ func (p extent) check() error {
 		return p.file.damaged()
 	case p.flat():
 	case len(head) < sector, bytes.HasPrefix(head, []byte("COWD")) && int64(binary.LittleEndian.Uint32(head[28:]))*sector > p.file.Size():
-		return p.file.damaged() // ESXi's COWD header records the next free sector
+		// The header is truncated, or an ESXi (COWD) header places the next free sector beyond the
+		// end of the file.
+		return p.file.damaged()
 	case bytes.HasPrefix(head, []byte(sparseMagic)):
 		if err := image.CheckVMDKExtent(p.file, p.file.Size()); err != nil {
 			return fmt.Errorf("%s: %w", p.file.Name(), err)
