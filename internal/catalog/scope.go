@@ -39,8 +39,9 @@ type serverScope struct {
 	networks map[string]struct{}
 }
 
-// computeScope returns a server's scope. The cost is linear in the size of the result. volumeIDs
-// lists additional volumes that the server's clients need, wherever they are stored.
+// computeScope returns the records that a server's partial view must contain. The cost is linear in
+// the size of the result. volumeIDs lists
+// additional volumes that the server's clients need, wherever they are stored.
 func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 	c := serverScope{
 		st: st, serverID: serverID, refs: map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},

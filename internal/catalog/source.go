@@ -163,7 +163,7 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 	return followed, fmt.Errorf("stream the catalog from server %s: %w", at.GetMeta().GetName(), err)
 }
 
-// wantNewest makes the view request at least the catalog's current revision.
+// wantNewest raises the revision that the view asks its source for to the catalog's current one.
 func (v *View) wantNewest(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -217,7 +217,7 @@ func output(value []byte, revision int64, err error) catalogtest.Output {
 	return out
 }
 
-// locksDoNotOverlap checks that only one instance holds a lock at a time, and that lock numbers
+// locksDoNotOverlap checks that only one instance holds a lock at a time, and that fencing tokens
 // increase.
 func locksDoNotOverlap(t *testing.T, copies []*client.Client, killed <-chan struct{}) {
 	var mu sync.Mutex

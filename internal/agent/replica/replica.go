@@ -180,8 +180,8 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 // recordCreated records that a replica was created. The replica is in sync if it has the same
 // initial content as the others and the volume was never attached. Otherwise it is out of sync: it
 // lacks the writes made since the first attachment, or all data if its initial content differs. A
-// concurrent first attachment cannot be missed, because attaching increments the volume's epoch and
-// so fails the compare-and-swap.
+// concurrent first attachment cannot be missed: it increments the volume's epoch, which makes this
+// update's compare-and-swap fail.
 //
 // The update also requires that the record still names the base from which the replica was created,
 // because a base that no replica needs may be deleted.

@@ -203,8 +203,8 @@ func (c *Cluster) AtClients(f func() error) error {
 	return c.network.in(c.network.outside(), f)
 }
 
-// LANCable returns the name of the veth peer of the server's eth1. That device is in the clients'
-// namespace and connects the server to the second network.
+// LANCable returns the name of the veth peer of the server's second NIC, eth1. The peer is in the
+// network namespace from which clients outside the cluster connect.
 func (s *Server) LANCable() string { return s.Name + lanEnd }
 
 // Outside returns the command prefix that runs a command in the clients' network.

@@ -29,7 +29,7 @@ func drainCommand(sess *session.Session) *cobra.Command {
 	var sure confirm.Flag
 	cmd := &cobra.Command{
 		Use:   "drain NAME",
-		Short: "Move machines off a server and stop placing new ones on it",
+		Short: "Move workloads off a server and stop placing new ones on it",
 		Long: `Drains a server: nothing new is placed on it, and its machines are live-migrated
 a few at a time. A machine that cannot be live-migrated is shut down and started
 on another server. A machine that fits on no other server keeps running. With

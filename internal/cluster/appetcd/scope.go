@@ -23,7 +23,7 @@ type Scope map[string]int64
 func NumberOf(ctx context.Context, store mvcc.ReadView, appID string) (int64, error) {
 	res, err := store.Range(ctx, []byte(numberPrefix+appID), nil, mvcc.RangeOptions{})
 	if err != nil {
-		return 0, fmt.Errorf("read the key space number of app %s: %w", appID, err)
+		return 0, fmt.Errorf("look up the etcd key prefix of app %s: %w", appID, err)
 	}
 	if len(res.KVs) == 0 {
 		return 0, nil

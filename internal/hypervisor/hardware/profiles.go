@@ -181,7 +181,7 @@ func field(value protoreflect.Enum) protoreflect.FieldDescriptor {
 	panic(fmt.Sprintf("no model field has type %s", value.Descriptor().FullName())) // reached only if a profile is invalid, which the tests catch
 }
 
-// Field returns the name of the model field that the setting applies to.
+// Field returns the name of the field that the setting changes in a machine's hardware model.
 func (l Setting) Field() string { return string(field(l.Value).Name()) }
 
 // Word returns the setting's value in its user-facing spelling.

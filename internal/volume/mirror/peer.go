@@ -361,8 +361,8 @@ func (c *Core) stopWaitingFor(p *peer) {
 	}
 }
 
-// evictMembers finds the members that must leave the set. A member may leave only while another
-// healthy replica remains.
+// evictMembers chooses the replicas that must leave the in-sync set. A replica may leave only while
+// another healthy replica remains.
 func (c *Core) evictMembers() {
 	c.cancelEvictions()
 	members, lostMembers, failed := 0, 0, 0

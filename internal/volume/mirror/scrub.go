@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file scrubs the in-sync replicas when the record requests it. It works in small batches:
+// This file scrubs the in-sync replicas when the volume's record asks for it, in small batches:
 // each replica sends the checksums of a few regions, which are locked against writes in the
 // meantime. If they differ, a replica whose region still matches its previously recorded checksum
 // has the good copy, and the others are repaired from it. If no replica can be shown to be good,

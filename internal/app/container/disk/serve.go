@@ -17,7 +17,7 @@ import (
 // Serve serves a volume as a FUSE file until ctx is done. Mount runs it in a separate process,
 // which must hold no reference to the file systems that it backs: otherwise killing the process
 // would trigger an unmount that waits for the process's own replies. Serve therefore first detaches
-// all mounts under the directory that its third argument names.
+// all mounts under the directory below.
 func Serve(ctx context.Context, socket, below string, log *slog.Logger) error {
 	if err := unix.Unmount(below, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("detach mounts under %s: %w", below, err)

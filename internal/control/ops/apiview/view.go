@@ -135,7 +135,7 @@ func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 	is := fmt.Sprintf("the catalog uses %s of %s", humanize.IBytes(used), humanize.IBytes(quota))
 	switch {
 	case c.GetFull():
-		return []string{is + " and rejects new data: remove unneeded machines, volumes, snapshots, checkpoints or user data"}
+		return []string{is + " and rejects new data: remove unneeded machines, volumes, snapshots, checkpoints or cloud-init user data"}
 	case used >= quota/2 && quota > 0:
 		return []string{is + ", and rejects new data once nine tenths are used: remove unneeded objects"}
 	}

@@ -86,7 +86,7 @@ func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 		return err
 	}
 	if ops.IsConnected(st, v) {
-		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s, which must end first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
+		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s: end that use first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
 		return ops.Errorf(ops.ReasonRunning, "%s: %s uses volume %s and is running, starting or suspended: stop it first", what, ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, v.GetMeta().GetName())
 	}
 	if ops.IsConnected(st, v) {
-		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s, which must end first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
+		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s: end that use first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))
 	}
 	return nil
 }
