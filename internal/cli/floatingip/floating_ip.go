@@ -115,7 +115,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change the machine or the TCP and UDP ports that a floating IP forwards to",
+		Short: "Change the machine or TCP/UDP ports that a floating IP forwards to",
 		Long: `Forwards a floating IP to another machine or other ports. Connections to the
 previous target are dropped.`,
 		Example:           "  argon floating-ip set site --to web2",
