@@ -21,15 +21,15 @@ func confirmOffCommand(sess *session.Session) *cobra.Command {
 	var sure confirm.Flag
 	cmd := &cobra.Command{
 		Use:   "confirm-off NAME",
-		Short: "Confirm that a lost server is powered off, so that its workloads fail over",
-		Long: `Releases the workloads of a lost server, so that they can start on other servers,
-be stopped or be removed. A lost server may still be running workloads if their
-failover policy is stay, if high availability was paused, or if all of their
-in-sync replicas are unreachable.
+		Short: "Confirm that a lost server is powered off, to allow failover",
+		Long: `Releases the workloads of a lost server, so that they can start on other
+servers, be stopped or be removed. A lost server may still be running
+workloads if their failover policy is stay, if high availability was paused,
+or if all of their in-sync replicas are unreachable.
 
-Power the server off first. If it is only disconnected, a workload can run twice,
-and two servers can answer for its IP addresses. The server remains a member of
-the cluster and can be powered on again.`,
+Power the server off first. If it is only disconnected, a workload can run
+twice, and two servers can answer for its IP addresses. The server remains a
+member of the cluster and can be powered on again.`,
 		Example:           "  argon server confirm-off s2",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
