@@ -15,8 +15,8 @@ import (
 )
 
 // BenchmarkBadDisk counts the seconds during which a faulty disk cuts the rate of flushed writes to
-// less than half. It measures two volumes on the same servers: one has a replica on the faulty
-// disk, and the other uses only healthy disks.
+// less than half. It measures two volumes whose replicas are on the same servers. One volume has a
+// replica on the faulty disk, and the other volume uses only healthy disks.
 func BenchmarkBadDisk(b *testing.B) {
 	const before, after = 3, 15 // seconds
 	for name, injectFault := range map[string]func(*harness.Device){

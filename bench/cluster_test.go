@@ -169,7 +169,7 @@ func (r scaleRun) reportTimeUntil(began time.Time, what string, good func(sim.Ta
 	r.row(what, "%.1f s, at most %d writes/s", at.Sub(began).Seconds(), r.Peak())
 }
 
-// loseServers kills several racks, including one relay.
+// loseServers kills the servers of several racks. One of the killed servers is a relay.
 func (r scaleRun) loseServers() {
 	lost := sim.Servers(max(0, catalog.DesiredRelays(r.servers+*voters)-1), min(100, r.servers/10))
 	r.Peak()
@@ -183,8 +183,8 @@ func (r scaleRun) loseServers() {
 	must(r.b, r.WaitForSteadyState(r.ctx))
 }
 
-// loseRack keeps a rack down until its replicas have been rebuilt elsewhere. Time is accelerated
-// because that takes hours.
+// loseRack keeps a rack down until its replicas have been rebuilt elsewhere. Simulated time is
+// accelerated, because the rebuild would otherwise take hours.
 func (r scaleRun) loseRack() {
 	rack := sim.Servers(r.servers-sim.RackOf(r.servers), sim.RackOf(r.servers))
 	r.Peak()

@@ -52,8 +52,8 @@ func BenchmarkFailover(b *testing.B) {
 }
 
 // failoverCluster starts three servers that run machines. With the -confined flag, those servers
-// lack the vote role, and three separate voters, s1 to s3, run no machines. s1 keeps the store
-// role, because importing an image needs it.
+// lack the vote role, and the cluster also has three separate voters, s1 to s3. The voters run no
+// machines. Voter s1 keeps the store role, because an image import needs that role.
 func failoverCluster(b *testing.B) *harness.Cluster {
 	if !*confine {
 		return harness.Up(b, devcluster.Options{Servers: 3})
@@ -86,7 +86,7 @@ func failoverCluster(b *testing.B) *harness.Cluster {
 	return c
 }
 
-// guestElsewhere waits until a guest process runs on any server except the one passed as home.
+// guestElsewhere waits until a guest process runs on a server other than the given home server.
 func guestElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) *devcluster.Server {
 	b.Helper()
 	return waitForGuest(b, c, func(s *devcluster.Server, _ int) bool { return s != home })

@@ -56,10 +56,10 @@ func median(all []result) result {
 	return sorted[len(sorted)/2]
 }
 
-// quartiles divides a metric in ours by the same metric in theirs for each round, and returns the
-// quartiles of those ratios. The speed of a shared host varies within seconds, so many short rounds
-// are more reliable than a few long ones, and per-round ratios are more reliable than a ratio of
-// medians.
+// quartiles returns the quartiles of the per-round ratios between two series of results. Each ratio
+// is a metric from the ours slice divided by the same metric from the theirs slice. The speed of a
+// shared host varies within seconds. Many short rounds are therefore more reliable than a few long
+// ones, and per-round ratios are more reliable than a ratio of medians.
 func quartiles(ours, theirs []result, figure func(result) float64) [3]float64 {
 	var ratios []float64
 	for i := range ours {

@@ -53,8 +53,8 @@ func stopGuests(_ context.Context, _ *harness.Cluster, s *devcluster.Server) err
 	return err
 }
 
-// toOthers returns a function that calls the given callback for the link from one server to each of
-// the other servers.
+// toOthers returns a function that applies a callback to each network link of a server. The
+// callback is called once for each other server, with the servers at both ends of the link.
 func toOthers(do func(s *devcluster.Server, ctx context.Context, to *devcluster.Server) error) func(context.Context, *harness.Cluster, *devcluster.Server) error {
 	return func(ctx context.Context, c *harness.Cluster, s *devcluster.Server) error {
 		for _, other := range c.Servers() {
@@ -81,9 +81,11 @@ func runsElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) bo
 }
 
 // BenchmarkLosses fails the server that runs a machine, and measures the time until QEMU runs on
-// another server. The -rounds flag sets the number of repetitions for each kind of failure. Rounds
-// are not independent: once the next server fails, the etcd leader has quorum only if it can
-// communicate with the server that the previous round restored.
+// another server. The -rounds flag sets the number of repetitions for each kind of failure.
+//
+// Rounds are not independent. Each round ends by restoring the failed server. When the next round
+// fails another server, the etcd leader keeps quorum only if it can communicate with the restored
+// server.
 func BenchmarkLosses(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true, Disk: 2 << 30})

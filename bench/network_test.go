@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// BenchmarkSilence live-migrates a machine on a bridged network around three servers and measures
-// how long its address is unreachable. It also measures the time from the guest's resumption until
-// traffic is forwarded to the new server, and until the guest responds. An external host keeps one
-// connection open throughout.
+// BenchmarkSilence live-migrates a machine on a bridged network between three servers, and measures
+// how long the machine's address is unreachable. It also measures two delays after the guest
+// resumes: the time until traffic is forwarded to the new server, and the time until the guest
+// responds. An external host keeps one connection open throughout.
 func BenchmarkSilence(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true})
@@ -88,9 +88,9 @@ func sendLines(b *testing.B, conn net.Conn) func() int {
 	return func() int { close(stop); return <-sent }
 }
 
-// BenchmarkGuests measures guest-to-guest throughput over one TCP connection: on the same server,
-// between servers with and without encryption, and through a published port between machines that
-// have no network.
+// BenchmarkGuests measures guest-to-guest throughput over one TCP connection. It covers guests on
+// the same server, and guests on different servers with and without encryption. It also covers
+// guests that belong to no Argon network and connect through a published port.
 func BenchmarkGuests(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true})

@@ -100,7 +100,8 @@ func BenchmarkCores(b *testing.B) {
 	compare(b, []load{manyWrites, manyReads, stream}, targets)
 }
 
-// compare fills the targets, measures them in turn, and reports each relative to the first.
+// compare fills the targets with data and measures them in turn. It reports each target's results
+// relative to those of the first target.
 func compare(b *testing.B, loads []load, targets []target) {
 	for _, t := range targets {
 		t.fill(b)

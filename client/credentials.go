@@ -42,8 +42,9 @@ const (
 	serversFile     = "servers" // one address per line
 )
 
-// RequestCredentials generates a private key locally, and has the cluster sign a certificate for it
-// with the given name. A ttl of 0 selects the cluster's default.
+// RequestCredentials generates a private key locally and asks the cluster to sign a certificate for
+// that key. The certificate is issued to the given client name. A ttl of 0 selects the cluster's
+// default lifetime.
 func (c *Client) RequestCredentials(ctx context.Context, name string, ttl time.Duration) (*Credentials, error) {
 	return c.requestCredentials(ctx, &argonv1.IssueClientCertificateRequest{Name: name, Ttl: durationpb.New(ttl)})
 }
@@ -69,7 +70,7 @@ func (c *Client) RenewCredentials(ctx context.Context, old *Credentials) (*Crede
 	return c.certify(ctx, &argonv1.IssueClientCertificateRequest{Name: pair.Leaf.Subject.CommonName, Ttl: durationpb.New(max(life, 0).Truncate(time.Second))}, key)
 }
 
-// backdate is how much earlier than the time of issue a certificate's NotBefore is.
+// backdate is the amount by which a certificate's NotBefore time precedes the time of issue.
 const backdate = 24 * time.Hour
 
 func (c *Client) requestCredentials(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*Credentials, error) {

@@ -124,7 +124,7 @@ func responseError(request string, res *http.Response) error {
 	return fmt.Errorf("%s: %w: %s", request, kind, payload.Error)
 }
 
-// call sends a request and decodes the JSON response into the value that its to parameter points
+// call sends a request and decodes the JSON response into the value that the "to" parameter points
 // at. If that parameter is nil, the response is not decoded.
 func (c *Client) call(ctx context.Context, method, path string, body []byte, to any, headers ...header) error {
 	res, err := c.do(ctx, method, path, body, headers...)

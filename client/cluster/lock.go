@@ -109,7 +109,8 @@ func (c *Client) Members(ctx context.Context) ([]Instance, error) {
 	return list.Members, err
 }
 
-// FollowMembers yields the current members, and the new list after every change, until ctx is done.
+// FollowMembers yields the app's live instances, as returned by [Client.Members]. It yields the
+// list again after every change, until ctx is done.
 func (c *Client) FollowMembers(ctx context.Context) iter.Seq2[[]Instance, error] {
 	return func(yield func([]Instance, error) bool) {
 		follow(ctx, c, func() string { return "/members?follow" }, func(l memberList, err error) bool { return yield(l.Members, err) })

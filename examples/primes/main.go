@@ -25,7 +25,7 @@ import (
 const (
 	below = 20_000_000
 	part  = 50_000
-	// maxInFlight is the number of jobs that the leader has outstanding at a time.
+	// maxInFlight is the maximum number of unfinished jobs that the leader submits at a time.
 	maxInFlight = 32
 )
 

@@ -37,9 +37,9 @@ type Options struct {
 	Hypervisors hypervisor.Registry
 	Transport   machine.Transport
 	Now         func() time.Time
-	// Tick is the maximum interval between reconcile passes, so it bounds the delay of work that is
-	// triggered by time instead of by a change. It is also the interval at which guest status is
-	// polled. Zero means one second.
+	// Tick is the maximum interval between reconcile passes. Work that becomes due with time, and
+	// not because of a change, is therefore delayed by at most one Tick. Guest status is also
+	// polled at this interval. Zero means one second.
 	Tick time.Duration
 	// StartLimit is the maximum number of concurrent guest starts. Zero means no limit.
 	StartLimit int

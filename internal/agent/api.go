@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Load is a snapshot of an agent's workload.
+// Load describes the jobs and guests that an agent is handling at one moment.
 type Load struct {
 	// Running is the number of jobs in progress. Waiting is the number of failed jobs that are
 	// backing off before a retry.
@@ -30,7 +30,8 @@ func (a *Agent) Load() Load {
 // Guest returns a machine's guest on this server, or machine.ErrNotHere.
 func (a *Agent) Guest(machineID string) (hypervisor.Guest, error) { return a.machines.Guest(machineID) }
 
-// Awaits returns nil if a guest on this server expects a live migration from the given server.
+// Awaits returns nil if a guest on this server is waiting to receive a live migration from the
+// given server.
 func (a *Agent) Awaits(ctx context.Context, fromServerID, guestID string) error {
 	return a.machines.Awaits(ctx, fromServerID, guestID)
 }

@@ -57,8 +57,8 @@ func TestMachineSurvivesItsServer(t *testing.T) {
 	}
 }
 
-// If a guest's process was halted by a stop signal while the daemon was down, the next daemon
-// restarts the guest, as it would any other halted guest.
+// A signal such as SIGSTOP halts a guest's process while the daemon is down. The next daemon must
+// restart that guest, as it restarts any other halted guest.
 func TestGuestHaltedWhileNoDaemonRan(t *testing.T) {
 	w := newTestCluster(t, "a")
 	w.create(1, "a")
@@ -305,7 +305,8 @@ func TestStaleGuestIsKilled(t *testing.T) {
 	old := w.hosts[m.GetAssignment().GetServerId()]
 	guest := old.guest()
 	// The daemon hangs and its lease expires while its guests keep running. The supervisor would
-	// normally kill the guests. This test checks the fallback for when it does not.
+	// normally kill the guests. This test checks the fallback that applies if the supervisor fails
+	// to kill them.
 	old.crash()
 	if _, err := w.cli.Revoke(t.Context(), old.lease); err != nil {
 		t.Fatal(err)
@@ -622,8 +623,8 @@ func (w *testCluster) evacuate(server string) {
 	}
 }
 
-// waitEvacuated waits until the server has no replica of the volume, in the record or on disk, and
-// the desired number of replicas are in sync elsewhere.
+// waitEvacuated waits until the server's replica is gone from both the volume's record and the
+// server's disk. It also waits until the desired number of replicas are in sync on other servers.
 func (w *testCluster) waitEvacuated(server string) *catalog.State {
 	w.t.Helper()
 	st := w.until("replica moved off "+server, func(st *catalog.State) bool {
@@ -635,9 +636,9 @@ func (w *testCluster) waitEvacuated(server string) *catalog.State {
 	return st
 }
 
-// The test evacuates two servers that hold replicas of a running machine's disk. The first does not
-// run the machine, so its evacuation must not affect the machine. The second is the server that
-// runs the machine.
+// The test evacuates two servers that hold replicas of a running machine's disk. The first server
+// does not run the machine, so evacuating that server must not affect the machine. The second
+// server runs the machine.
 func TestEvacuationOfADiskInUse(t *testing.T) {
 	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
@@ -667,8 +668,9 @@ func TestEvacuationOfADiskInUse(t *testing.T) {
 	}
 }
 
-// A missing replica of an unattached volume is detected when its server returns, not when the
-// volume is next used. The remaining replica is never dropped.
+// If a server loses its replica of an unattached volume, the loss is detected as soon as the server
+// returns. Detection does not wait for the volume's next use. The volume's remaining replica is
+// never dropped.
 func TestMissingReplicaIsRebuilt(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")

@@ -197,8 +197,8 @@ func TestGuestRefusesMemoryUnplug(t *testing.T) {
 	has(gib, "") // The new guest releases the memory.
 }
 
-// After an interrupted hotplug, a disk that is recorded as active but missing from the guest is
-// removed from the record and plugged in again.
+// An interrupted hotplug can leave a disk that the machine's record lists as active but that the
+// guest does not have. Such a disk is removed from the record and then plugged in again.
 func TestInterruptedDiskHotplug(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.spareVolume("x", "a", "b")

@@ -48,7 +48,7 @@ func TestGuestAgent(t *testing.T) {
 }
 
 // A guest's clock is set after a resume from a checkpoint and after a live migration. An event is
-// recorded if it cannot be set after a long pause.
+// recorded if the guest was paused for a long time and its clock cannot be set.
 func TestClockIsSet(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
@@ -84,7 +84,8 @@ func TestClockIsSet(t *testing.T) {
 	w.awaitMachineEvent("machine-clock-behind")
 }
 
-// A guest's clock is also set after a pause for disk I/O. An event is recorded if it cannot be set.
+// A guest's clock is also set after the guest was paused because its disk stalled. An event is
+// recorded if the clock cannot be set.
 func TestClockIsSetAfterDiskStall(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
@@ -97,9 +98,9 @@ func TestClockIsSetAfterDiskStall(t *testing.T) {
 	w.untilHosts("guest clock set", func(*host) bool { return g.ClockSet() > 0 })
 }
 
-// Spec changes that take effect only at the next start are not applied to the guest on a migration
-// target, because that guest could then not load the source's memory. Port changes apply while the
-// guest runs.
+// Some spec changes take effect only at the machine's next start. A migration must not apply them
+// to the target guest, because that guest could then not load the source guest's memory. Changes to
+// published ports apply while the guest runs.
 func TestSpecChangeWhileRunning(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")

@@ -32,9 +32,9 @@ func TestShutDown(t *testing.T) {
 	w.until("running again", func(*catalog.State) bool { return w.guests() == 1 })
 }
 
-// A stopping server that has no machines first waits for another server to replace it as a voter.
-// It then records an event about any risk that remains, such as a volume with no in-sync replica
-// elsewhere.
+// A voter that is shutting down first waits for another server to take over as voter, even though
+// it has no machines to move. It then records an event about any remaining risk, such as a volume
+// with no in-sync replica elsewhere.
 func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	setRole := func(id string, role argonv1.VoterRole) {

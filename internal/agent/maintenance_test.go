@@ -52,8 +52,8 @@ func TestFlattening(t *testing.T) {
 	w.untilHosts("image deleted", func(h *host) bool { return !h.images["i"] })
 }
 
-// Snapshots that are no longer in the record are deleted locally and their space is reclaimed. A
-// snapshot is kept as long as a clone reads from it.
+// Snapshots that are no longer in the volume's record are deleted locally and their space is
+// reclaimed. A snapshot is kept as long as a clone reads from it.
 func TestRemovedSnapshotsAreDeleted(t *testing.T) {
 	w := newTestCluster(t, "a")
 	h := w.hosts["a"]

@@ -21,8 +21,8 @@ func (r fakeNetworks) Release(*argonv1.Machine) error {
 	return r.cluster.onTransferStep(context.Background(), "release")
 }
 
-// A machine's floating IPs are released while the record still assigns it to the source. If the
-// release fails, the machine stays there.
+// A migrating machine's floating IPs are released while the machine's record still assigns the
+// machine to the source server. If the release fails, the machine stays on the source server.
 func TestFloatingIPsReleasedBeforeHandover(t *testing.T) {
 	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")

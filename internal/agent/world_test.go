@@ -61,7 +61,8 @@ type testCluster struct {
 	// transfer, if set, is called at each step of a migration.
 	transfer func(ctx context.Context, step string) error
 	census   fake.Census
-	// startLimit is the start limit of agents that are started later.
+	// startLimit is the Options.StartLimit for each agent that the test starts after setting this
+	// field.
 	startLimit int
 }
 
@@ -99,8 +100,8 @@ func newTestCluster(t *testing.T, servers ...string) *testCluster {
 	return w
 }
 
-// settledObserver returns an observer that has known the current servers for an hour, so that it
-// does not treat them as newly started.
+// settledObserver returns a controller.Observer that first saw the current servers an hour ago. The
+// observer therefore does not treat those servers as newly started.
 func (w *testCluster) settledObserver() *controller.Observer {
 	w.t.Helper()
 	if err := w.view.Sync(w.t.Context()); err != nil {
@@ -335,7 +336,7 @@ func (m hostHypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memor
 	return g, err
 }
 
-// fakeGate allows starts while the view shows the server's lease.
+// fakeGate allows a server to start workloads while the catalog view shows that server's lease.
 type fakeGate struct {
 	view *catalog.View
 	id   string

@@ -11,13 +11,14 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file implements claims, by which a record reserves a unique value other than its name: an
-// address or a network number. Each claim is a key under uniquePrefix whose value is the record's
-// ID. The key is created and deleted with the record. Only PutMachine and PutNetwork change a
-// record's claims in between.
+// This file implements claims. With a claim, a record reserves a unique value other than its name,
+// such as an address or a network number. Each claim is an etcd key under uniquePrefix, and the
+// key's value is the record's ID. The key is created and deleted together with the record. During
+// the record's lifetime, only PutMachine and PutNetwork change its claims.
 //
-// Two concurrent calls that claim the same value conflict on the key. One of them gets ErrConflict,
-// as it would for a conflict on a record, and retries from a state that includes the other's claim.
+// Two concurrent calls that claim the same value conflict on the key. One call gets ErrConflict, as
+// it would for a conflict on a record. That call then retries from a catalog state that includes
+// the other call's claim.
 
 // claims describes which unique values, such as addresses, the records of one kind reserve. Any of
 // the functions may be nil.
@@ -27,9 +28,9 @@ type claims[T any] struct {
 	// needs returns the keys of a record's prerequisites: other records that must exist before it
 	// can be created.
 	needs func(T) []string
-	// usedBelow returns the key prefix under which other records reserve values that belong to this
-	// record, such as the addresses in a network. The record cannot be deleted while any key exists
-	// there.
+	// usedBelow returns a key prefix for values that belong to this record but that other records
+	// reserve. For example, machines reserve addresses under their network's prefix. This record
+	// cannot be deleted while any key exists under the prefix.
 	usedBelow func(T) string
 }
 
@@ -39,7 +40,7 @@ func (t descriptor[T]) claiming(c claims[T]) descriptor[T] {
 	return t
 }
 
-// addressesOf returns the key prefix of the address claims in a network.
+// addressesOf returns the key prefix under which a network's addresses are reserved.
 func addressesOf(networkID string) string { return "address/" + networkID + "/" }
 
 func networkClaims() claims[*argonv1.Network] {
@@ -80,8 +81,8 @@ func machineClaims() claims[*argonv1.Machine] {
 	}
 }
 
-// floatingIPClaims makes floating IPs unique. Servers answer for a floating IP on all their
-// networks, so it must be unique across networks.
+// floatingIPClaims makes floating IPs unique. A server answers for a floating IP on every network
+// that the server is connected to, so the address must be unique across networks.
 func floatingIPClaims() claims[*argonv1.FloatingIP] {
 	return claims[*argonv1.FloatingIP]{
 		own: func(a *argonv1.FloatingIP) (keys []string) {
@@ -96,8 +97,8 @@ func floatingIPClaims() claims[*argonv1.FloatingIP] {
 	}
 }
 
-// changeClaims adds to c the operations that reserve a record's unique values, such as addresses,
-// on creation, or release them on deletion.
+// changeClaims adds operations to c for a record's unique values, such as addresses. The operations
+// reserve the values when the record is created, and release them when it is deleted.
 func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
 		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), noPrefix: true, refused: conflict})

@@ -14,19 +14,19 @@ import (
 )
 
 // The large fields of a machine's cloud-init configuration are stored as a content blob under a
-// separate key, addressed by checksum. They are kept out of the record because a record is
-// rewritten on every status change and etcd retains old revisions for a while. Records with
-// identical content share the blob.
+// separate key, addressed by checksum. They are kept out of the machine's record to save space: a
+// record is rewritten on every status change, and etcd retains old revisions for a while. Records
+// with identical content share the blob.
 //
-// Under contentOfPrefix there is one reference key for each record that uses a blob. The key is
-// written in the transaction that adds the reference to the record. A blob is deleted only by a
-// transaction that finds no reference key.
+// Each record that uses a blob has one reference key under contentOfPrefix. The reference key is
+// written in the same transaction that makes the record refer to the blob. A blob is deleted only
+// by a transaction that finds no reference key for it.
 
-// contentPart is the part of a record that is stored under a separate key.
+// contentPart holds a record's large cloud-init fields, which are stored under a separate key.
 type contentPart struct {
 	// id is the checksum of the content.
 	id string
-	// data is the content, or nil if the record only refers to it.
+	// data is the cloud-init content. It is nil if the record holds only the content's checksum.
 	data []byte
 	// previousID is the ID of the content blob that the record referred to before this change. It
 	// is empty if the ID has not changed.
@@ -139,8 +139,8 @@ func contentChangesOf(changes []change) contentChanges {
 	return p
 }
 
-// guards returns transaction preconditions. They require a content blob to exist already if the
-// transaction refers to it without writing it.
+// guards returns the transaction's preconditions on content blobs, which hold cloud-init data. If
+// the transaction refers to a blob without writing it, the blob must already exist.
 func (p contentChanges) guards() []guard {
 	var all []guard
 	for id := range p.needed {
@@ -166,9 +166,9 @@ func dropContent(ctx context.Context, e etcd, id string) error {
 	return nil
 }
 
-// SweepContent deletes the content blobs that no record refers to. They are left behind when a
-// machine's cloud-init configuration is removed, or when a writer exits right after changing a
-// record. st may be a stale snapshot of the catalog.
+// SweepContent deletes the cloud-init content blobs that no record refers to. Such blobs are left
+// behind when a machine's cloud-init configuration is removed, or when a writer exits right after
+// changing a record. st may be a stale snapshot of the catalog.
 func (s *Store) SweepContent(ctx context.Context, st *State) error {
 	refs, err := s.etcd.Get(ctx, contentOfPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
@@ -182,7 +182,8 @@ func (s *Store) SweepContent(ctx context.Context, st *State) error {
 			used[id] = true
 			continue
 		}
-		// Keep the reference if the record has changed since the snapshot st was taken.
+		// Keep the record's reference to the content blob if the record has changed since the
+		// catalog snapshot st was taken.
 		same := clientv3.Compare(clientv3.ModRevision(statePrefix+record), "=", revision)
 		if _, err := s.etcd.Txn(ctx, []clientv3.Cmp{same}, []clientv3.Op{clientv3.OpDelete(string(kv.Key))}, nil); err != nil {
 			return fmt.Errorf("catalog: delete reference from %s to cloud-init content %s: %w", record, id, err)

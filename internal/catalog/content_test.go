@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// contents counts the separately stored content values.
+// contents counts the cloud-init content blobs, which are stored separately from the records.
 func contents(t testing.TB, cli *clientv3.Client) int {
 	t.Helper()
 	res, err := cli.Get(t.Context(), "/argon/content/", clientv3.WithPrefix(), clientv3.WithCountOnly())
@@ -76,7 +76,7 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	put(a)
 	has(get(a), userData("a"))
 
-	// A checkpoint keeps the content that its machine had at the time.
+	// A checkpoint keeps the cloud-init data that its machine had when the checkpoint was taken.
 	c := &argonv1.Checkpoint{Meta: &argonv1.Meta{Name: "c"}, Machine: get(a)}
 	if err := s.Checkpoints.Create(ctx, c); err != nil {
 		t.Fatal(err)
@@ -107,7 +107,7 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	if n := contents(t, cli); n != 1 {
 		t.Errorf("%d content values, want 1 for the remaining machine", n)
 	}
-	// A record cannot refer to content that does not exist.
+	// A record cannot refer to a cloud-init content blob that does not exist.
 	gone := machine("gone")
 	gone.Spec.CloudInit = &argonv1.CloudInit{ContentId: strings.Repeat("0", 64)}
 	if err := s.Machines.Create(ctx, gone); !errors.Is(err, catalog.ErrNotFound) {
@@ -156,8 +156,8 @@ func TestInlineContentIsMigrated(t *testing.T) {
 	}
 }
 
-// The sweep deletes content left behind by an interrupted writer or by the removal of cloud-init
-// data.
+// SweepContent deletes the cloud-init content blobs that no record refers to. Such blobs are left
+// behind by an interrupted writer, or when a machine's cloud-init data is removed.
 func TestSweepContent(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()

@@ -8,12 +8,15 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A View keeps running when a record cannot be decoded. Its state keeps the last readable version
-// of the record at its old revision, so every write that is based on that version fails with
-// ErrConflict. If there is no readable version, and a missing record of that kind would trigger a
-// failover or a cleanup, the state holds a placeholder instead.
+// A View keeps running when a record cannot be decoded. The View's state keeps the last readable
+// version of the record at its old revision. Every write that is based on that version therefore
+// fails with ErrConflict.
+//
+// Sometimes no readable version is known. For some kinds, a missing record would trigger a failover
+// or a cleanup. For those kinds, the state holds a placeholder record instead.
 
-// markDamaged records whether a record is damaged. States share the set, so it is copied on write.
+// markDamaged records whether a catalog record is damaged. Several State values share the set of
+// damaged records, so the set is copied on write.
 func (st *State) markDamaged(r Ref, damaged bool) {
 	if _, was := st.Damaged[r]; was == damaged {
 		return
@@ -28,7 +31,8 @@ func (st *State) markDamaged(r Ref, damaged bool) {
 
 // addPlaceholder adds a placeholder for a damaged record that has no known readable version.
 func (st *State) addPlaceholder(r Ref) {
-	// No record has revision 1, so a write of the placeholder conflicts.
+	// No real record has revision 1, so any attempt to write the placeholder back fails with a
+	// conflict.
 	meta := &argonv1.Meta{Id: r.ID, Name: "damaged-" + strings.ToLower(r.ID), Revision: 1}
 	kindOf(r).putPlaceholder(st, meta)
 }

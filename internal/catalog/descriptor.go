@@ -25,7 +25,8 @@ type descriptor[T Record] struct {
 	nameOf func(T) string
 	// prepare fills in the defaults of a new record.
 	prepare func(T)
-	// parts allocates the submessages that every record of the kind has. It may be nil.
+	// The "parts" function allocates the submessages that must be present in every record of this
+	// kind. It may be nil.
 	parts    func(T)
 	revision func(T) int64
 	// created returns a record's creation revision, or 0 for kinds that do not store it.
@@ -36,18 +37,18 @@ type descriptor[T Record] struct {
 	// separate key. It is nil for kinds that have no such configuration.
 	cloudInit func(T) *argonv1.CloudInit
 	claims    claims[T]
-	// records returns a state's records of this kind. linksOf returns a record's links: the keys
-	// under which the record is indexed.
+	// The "records" function returns the records of this kind in a State. The linksOf function
+	// returns a record's links, which are its secondary index keys.
 	records func(*State) *Records[T]
 	linksOf func(T) []string
 
 	// transactional is set if records can be written in a Txn.
 	transactional bool
-	// leaf is set if sending a record of this kind to a server never requires sending other records
-	// with it.
+	// leaf is set if a record of this kind can always be sent to a server alone, without any
+	// related records.
 	leaf bool
-	// isGlobal reports whether a record is sent to every server, including those that hold only
-	// part of the catalog. globalIDs lists such records without a scan. Both may be nil.
+	// isGlobal reports whether a record is sent to every server, even to servers that hold only
+	// part of the catalog. globalIDs lists such records without a scan. Either function may be nil.
 	isGlobal  func(st *State, id string, r T) bool
 	globalIDs func(*State) iter.Seq[string]
 	privacy   privacy[T]
@@ -64,9 +65,9 @@ type privacy[T Record] struct {
 	hidden func(st *State, serverID string, r T) bool
 	// redact clears the private fields.
 	redact func(T)
-	// disable marks a workload as stopped if it cannot run without the fields that redaction
-	// removes. When a redacted copy of the catalog is made, disable is called before the redact
-	// function. It may be nil.
+	// The "disable" function marks a workload as stopped if the workload cannot run without its
+	// private fields. It is called just before the "redact" function when a redacted copy of the
+	// catalog is made. It may be nil.
 	disable func(T)
 }
 
@@ -106,7 +107,7 @@ func (t descriptor[T]) withParts(parts func(T)) descriptor[T] {
 	return t
 }
 
-// withCloudInit declares where a record has its cloud-init data.
+// withCloudInit declares a function that returns a record's cloud-init data.
 func (t descriptor[T]) withCloudInit(firstBoot func(T) *argonv1.CloudInit) descriptor[T] {
 	t.cloudInit = firstBoot
 	return t
@@ -172,7 +173,7 @@ type kind interface {
 	initRecords(st, from *State)
 	// relink rebuilds the secondary index of a state's records.
 	relink(st *State)
-	// apply applies the change of one key.
+	// apply updates st with one etcd event, which either writes or deletes a record's key.
 	apply(st *State, put bool, id string, kv *mvccpb.KeyValue) error
 	// record returns the record with the given ID, or nil if there is none. The links method
 	// returns that record's secondary index keys.

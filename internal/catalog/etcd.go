@@ -8,16 +8,16 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// requestTimeout bounds each request to etcd. A member without quorum reports that promptly, but
-// one that is frozen or has lost power would otherwise block a loop until the connection times out.
-// The timeout is longer than an etcd leader election.
+// requestTimeout bounds each request to etcd. An etcd member that has lost quorum returns an error
+// promptly. A member that is frozen or has lost power does not respond at all, and would block the
+// caller until the connection times out. The timeout is longer than an etcd leader election.
 const requestTimeout = 5 * time.Second
 
 // etcd is a client whose requests, except for watches, are bounded by requestTimeout.
 type etcd struct {
 	*clientv3.Client
-	// confined returns the Remote to use instead of etcd while this server is confined. It is nil
-	// for a server that is never confined; see OpenConfinable.
+	// The "confined" function returns the Remote that replaces etcd while this server is confined.
+	// The function is nil for a server that is never confined; see OpenConfinable.
 	confined func() Remote
 }
 
@@ -43,10 +43,12 @@ func (e etcd) Delete(ctx context.Context, key string, opts ...clientv3.OpOption)
 	return err
 }
 
-// Txn runs the "then" operations if the guards hold, and the "otherwise" reads if they do not. If a
-// voter stopped during an earlier attempt, that attempt may have been applied, which would make the
-// guards fail on the retry. In that case the error is ErrIndeterminate and the response contains
-// the results of the reads.
+// Txn runs the "then" operations if the guards hold. If they do not hold, it runs the read
+// operations in "otherwise".
+//
+// Txn retries if a voter stops during an attempt. The interrupted attempt may have been applied,
+// which would make the guards fail on the retry. In that case, Txn returns ErrIndeterminate
+// together with the results of the reads.
 func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []clientv3.Op) (res *clientv3.TxnResponse, err error) {
 	interrupted, err := retryStopped(ctx, func(ctx context.Context) (err error) {
 		res, err = e.Client.Txn(ctx).If(guards...).Then(then...).Else(otherwise...).Commit()

@@ -37,8 +37,8 @@ func (c EventCursor) compare(o EventCursor) int {
 	return cmp.Or(cmp.Compare(c.revision, o.revision), cmp.Compare(c.id, o.id))
 }
 
-// before returns a position just before the event at c and after the earlier events of the same
-// transaction.
+// before returns the cursor position just before the event at c. That position is after all earlier
+// events of the same transaction.
 func (c EventCursor) before() EventCursor {
 	if last := len(c.id) - 1; last >= 0 {
 		c.id = c.id[:last] + string(rune(c.id[last]-1)) + "~" // "~" sorts after all characters used in IDs

@@ -22,7 +22,8 @@ import (
 const (
 	// MaxEvents is the approximate number of events that are retained.
 	MaxEvents = 10_000
-	// trimEvery is the number of appended events after which a store deletes old ones.
+	// trimEvery is the number of events that a catalog Store appends between two deletions of old
+	// events.
 	trimEvery = 64
 	// eventsPerTxn is the maximum number of events written in one transaction.
 	eventsPerTxn = 500
@@ -31,8 +32,9 @@ const (
 // Events is the cluster's event log. It retains the latest MaxEvents events, and is safe for
 // concurrent use.
 //
-// Events are ordered by catalog revision rather than by time. A server's clock may be arbitrarily
-// wrong, and its events must neither appear older than they are nor outlive later events.
+// Events are ordered by catalog revision and not by time, because a server's clock may be
+// arbitrarily wrong. Events from such a server must not appear older than they are, and must not be
+// retained longer than later events.
 type Events struct {
 	etcd     etcd
 	prefix   string
@@ -117,7 +119,8 @@ func eventNumber(id string) int64 {
 	return n
 }
 
-// keyAt returns the lower bound of the keys of events with the given revision or a later one.
+// keyAt returns the etcd key at which the events of the given revision begin. All events of that
+// revision or a later one sort at or after this key.
 func (e *Events) keyAt(revision int64) string {
 	return fmt.Sprintf("%s%016x", e.prefix, max(revision, 0))
 }
@@ -159,8 +162,9 @@ func (e *Events) List(ctx context.Context, limit int, of EventFilter) ([]*argonv
 
 // list is like List, but also returns the revision of the result.
 //
-// It reads backwards in growing steps so that a short list from a long history is cheap. It does
-// not ask etcd for a reverse sort, because etcd would then read the whole range.
+// It reads backwards from the newest event, in ranges of increasing size. This makes a short list
+// cheap even if the history is long. It does not ask etcd for a reverse sort, because etcd would
+// then read the whole range.
 func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []storedEvent, revision int64, err error) {
 	if limit <= 0 {
 		limit = MaxEvents
@@ -218,10 +222,12 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 	return list
 }
 
-// Watch passes recent events to a callback, as many as "backlog" specifies, and then each new
-// event, in order. It runs until ctx is done or the callback returns an error, which Watch returns.
-// It waits while etcd is unavailable. onStart, if not nil, is called once the backlog has been
-// determined; an error from it also ends the watch.
+// Watch passes events to the handle callback, in order. It first passes the most recent events, up
+// to the number given by "backlog", and then each new event. It runs until ctx is done or the
+// callback returns an error, which Watch returns. It waits while etcd is unavailable.
+//
+// onStart, if not nil, is called once the backlog has been determined. An error from onStart also
+// ends the watch.
 func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart func() error, handle func(*argonv1.Event) error) error {
 	start := func(EventCursor) error {
 		if onStart == nil {
@@ -272,7 +278,8 @@ func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, o
 	return e.follower(from, of, handle).run(ctx)
 }
 
-// follower returns a follower that passes each event after a cursor to handle exactly once.
+// follower returns an event reader that starts after the given cursor. The reader passes each event
+// to the handle callback exactly once.
 func (e *Events) follower(from EventCursor, of EventFilter, handle func(*argonv1.Event, EventCursor) error) *follower {
 	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, deliver: func(kvs []*mvccpb.KeyValue, revision int64) error {
 		list := decodeEvents(kvs, revision, of)
@@ -290,7 +297,7 @@ func (e *Events) follower(from EventCursor, of EventFilter, handle func(*argonv1
 	}}
 }
 
-// follower delivers the events that were written after a revision.
+// follower is an event reader that delivers the events written after a given revision.
 type follower struct {
 	etcd   etcd
 	prefix string

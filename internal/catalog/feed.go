@@ -11,8 +11,8 @@ import (
 // Ref identifies a record by its kind, as spelled in its key, and its ID.
 type Ref struct{ Kind, ID string }
 
-// maxTrackedChanges is the maximum number of changes tracked individually. A longer list is of
-// little use to a consumer that has fallen that far behind.
+// maxTrackedChanges is the maximum number of changed records that a Feed lists individually. A
+// consumer that has fallen further behind gains little from a longer list.
 const maxTrackedChanges = 100_000
 
 // Changes lists the records that differ between two states.

@@ -95,8 +95,9 @@ func ReadSecret(path, name string) ([]byte, error) {
 	return kv.Value, nil
 }
 
-// HideSecrets copies an etcd snapshot to a new file without the cluster's internal secrets, tokens,
-// and the private fields of workloads (redact.go). It also removes them from the source file.
+// HideSecrets copies an etcd snapshot to a new file and leaves out the sensitive data: the
+// cluster's internal secrets, the tokens, and the private fields of workloads (redact.go). It also
+// removes that data from the source file.
 func HideSecrets(from, to string) (err error) {
 	defer func() {
 		if err != nil {
@@ -234,9 +235,11 @@ func latest(path string, wanted func(key string) bool) (kvs map[string]*mvccpb.K
 }
 
 // StartIncarnation converts the catalog for a recovered cluster, which starts with one server and
-// has a new CA. c replaces the cluster record, key is stored as the secret named keyName, and "own"
-// is the record of that one server. Leases, tokens and the client certificates that the old CA
-// issued are deleted. The other servers keep their records and count as lost.
+// has a new CA. The argument c replaces the cluster record. The "key" argument is stored as the
+// secret named keyName. The "own" argument is the record of the cluster's one server.
+//
+// All leases and tokens are deleted, as are the client certificates that the old CA issued. The
+// other servers keep their records and count as lost.
 func (s *Store) StartIncarnation(ctx context.Context, c *argonv1.Cluster, keyName string, key []byte, own *argonv1.Server) error {
 	value, err := proto.Marshal(c)
 	if err != nil {

@@ -23,8 +23,9 @@ func errFull() error {
 // small changes, and it would take millions of them to exhaust it.
 const smallGrowth = 64
 
-// SetFull marks the catalog as full or not full. A full catalog rejects new records, new content,
-// and transactions that use Txn.LimitGrowth and enlarge a record.
+// SetFull marks the catalog as full or not full. A full catalog rejects new records and new
+// cloud-init data. It also rejects a transaction that enlarges a record, if that transaction uses
+// Txn.LimitGrowth.
 func (s *Store) SetFull(ctx context.Context, full bool) error {
 	var err error
 	if full {
@@ -53,10 +54,12 @@ func grows(changes []change, p contentChanges) bool {
 	return len(p.written) > 0
 }
 
-// LimitGrowth makes the transaction fail with ErrFull if the catalog is full and the transaction
-// makes a record larger than it is in st. Creating a record always fails in a full catalog. Use it
-// for user requests, not for status updates, which must keep working. Call it after all records
-// have been added.
+// LimitGrowth forbids the transaction to enlarge a record while the catalog is full. Such a
+// transaction fails with ErrFull. Record sizes are compared with those in st. Creating a record in
+// a full catalog fails even without LimitGrowth.
+//
+// Call LimitGrowth after all records have been added to the transaction. Use it for user requests.
+// Do not use it for status updates, which must keep working.
 func (x *Txn) LimitGrowth(st *State) {
 	for i, c := range x.changes {
 		if c.verb == putting && sizeOf(c.record) > sizeOf(st.find(c.record))+smallGrowth {

@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
-// swapper is a test client that uses a machine's epoch as a compare-and-swap register and records
-// each operation for the linearizability checker.
+// swapper is a test client that uses a machine's epoch as a compare-and-swap register. The client
+// logs each operation for the linearizability checker.
 type swapper struct {
 	t       *testing.T
 	history *catalogtest.History

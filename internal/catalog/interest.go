@@ -1,6 +1,6 @@
 package catalog
 
-// Interest filters changes down to those that are relevant to one server's reconcilers, so that a
+// Interest selects the catalog changes that are relevant to one server's reconcilers. With it, a
 // server that holds the full catalog does no work for changes that affect only other servers. It is
 // not safe for concurrent use.
 type Interest struct {
@@ -12,9 +12,11 @@ type Interest struct {
 func NewInterest(serverID string) *Interest { return &Interest{serverID: serverID} }
 
 // Concerned reports whether the changes that produced st are relevant to the server. A change is
-// relevant if it affects the cluster settings, a lease, or the server's scope (the records that its
-// workloads and storage depend on). The cost is linear in the number of changes and, if they affect
-// the scope, in the size of the scope.
+// relevant if it affects the cluster settings, a lease, or a record that the server's workloads or
+// storage depend on. Those records are called the server's scope.
+//
+// The cost is linear in the number of changes. If the changes affect the scope, the cost is also
+// linear in the size of the scope.
 func (i *Interest) Concerned(st *State, changes Changes) bool {
 	if i.scope.st == nil || changes.All || i.scope.changedBy(st, changes) {
 		i.scope = computeScope(st, i.serverID, nil)

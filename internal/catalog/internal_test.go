@@ -63,8 +63,8 @@ func TestRevisionIsWhatWasApplied(t *testing.T) {
 	}
 }
 
-// The view rejects a state with a lower revision than it has already published, because such a
-// state must come from a different etcd cluster.
+// The view rejects a catalog state whose revision is lower than that of a state that the view has
+// already published. Such a state must come from a different etcd cluster.
 func TestViewNeverGoesBack(t *testing.T) {
 	v := NewView(NewStore(nil), slog.New(slog.DiscardHandler))
 	if err := v.publish(stateAt(5), Changes{All: true}); err != nil {
@@ -260,8 +260,8 @@ func TestEventsAreTrimmed(t *testing.T) {
 	}
 }
 
-// A clock that is far ahead and is then corrected causes no events to be lost, and events stay in
-// write order.
+// A server's clock runs far ahead and is then corrected. No event is lost, and events stay in write
+// order.
 func TestEventsSurviveClocks(t *testing.T) {
 	start := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 	s, now := newStoreAt(t, start)

@@ -115,7 +115,8 @@ var (
 		setRevisions:  func(r *argonv1.Token, changed, _ int64) { r.Revision = changed },
 	}
 
-	// leases are written only by PutLease and expire automatically.
+	// leases describes the servers' lease records. They are written only by PutLease and expire
+	// automatically.
 	leases = descriptor[*argonv1.Lease]{
 		kind:         KindLease,
 		prefix:       leasePrefix,
@@ -126,8 +127,8 @@ var (
 		global(isVoterLease, linkedIDs(func(st *State) *Records[*argonv1.Server] { return &st.Servers }, linkEtcdMember)).
 		asLeaf().
 		withPlaceholder(leasePlaceholder)
-	// volumeStatus records need no revision to detect conflicting writes, because only a volume's
-	// primary writes them.
+	// volumeStatus describes volume status records. They need no revision to detect conflicting
+	// writes, because only a volume's primary writes its status.
 	volumeStatus = descriptor[*argonv1.VolumeStatus]{
 		kind:         KindVolumeStatus,
 		prefix:       statePrefix + KindVolumeStatus + "/",
@@ -136,8 +137,8 @@ var (
 		setRevisions: func(*argonv1.VolumeStatus, int64, int64) {},
 	}.in(func(st *State) *Records[*argonv1.VolumeStatus] { return &st.VolumeStatus }, nil).
 		asLeaf()
-	// usage records need no revision to detect conflicting writes, because each server writes only
-	// its own.
+	// usage describes the servers' usage records. They need no revision to detect conflicting
+	// writes, because each server writes only its own record.
 	usage = descriptor[*argonv1.Usage]{
 		kind:         KindUsage,
 		prefix:       statePrefix + KindUsage + "/",

@@ -33,8 +33,9 @@ func toAddress(networkID, address string) string { return "address/" + networkID
 func toZone(zone string) string                  { return "zone/" + zone }
 func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
-// These index keys, unlike the others, do not point to another record. Each one flags a condition
-// that usually holds for few records, so that those records can be found without a scan.
+// Most index keys identify another record that the indexed record refers to. These keys instead
+// flag a condition that usually holds for few records, so that those records can be found without a
+// scan.
 const (
 	moving         = "moving"
 	migrating      = "migrating"

@@ -16,9 +16,8 @@ import (
 type Records[T any] struct {
 	_    noCopy
 	byID btree.Map[string, T]
-	// links is the secondary index. It maps each index key (see linkKey) to the record itself
-	// instead of to its ID, because looking the record up by ID each time would dominate the cost
-	// of planning.
+	// links is the secondary index (see linkKey for its keys). Its values are records rather than
+	// IDs, because an extra lookup by ID would dominate the cost of a controller pass.
 	links   btree.Map[string, T]
 	linksOf func(T) []string
 }
@@ -50,8 +49,8 @@ func (r *Records[T]) Values() iter.Seq[T] {
 	}
 }
 
-// Linked yields each record that is indexed under the given link, a secondary index key. No record
-// is yielded twice.
+// Linked yields each record that the secondary index lists under the given key. No record is
+// yielded twice.
 func (r *Records[T]) Linked(to string) iter.Seq[T] { return r.linkedFrom(linkKey(to, "")) }
 
 // linkedFrom yields the records whose secondary index keys start with the given prefix.
@@ -61,8 +60,8 @@ func (r *Records[T]) linkedFrom(from string) iter.Seq[T] {
 	}
 }
 
-// linkKey returns the key in the Records.links index that associates a link with a record ID. A
-// link must not contain a zero byte.
+// linkKey returns the key of one entry in the secondary index, Records.links. The key consists of a
+// link (the string that queries look up) and a record ID. A link must not contain a zero byte.
 func linkKey(to, id string) string { return to + "\x00" + id }
 
 // Put adds a record or replaces the one with the same ID. Put and Delete must not be called during
@@ -111,8 +110,9 @@ type noCopy struct{}
 func (*noCopy) Lock()   {}
 func (*noCopy) Unlock() {}
 
-// clone returns a copy-on-write copy of r. It only reads r, which may have concurrent readers. The
-// trees' Copy method writes to its receiver, so it is called on shallow copies.
+// clone returns a copy-on-write copy of r. It must not write to r, because r may have concurrent
+// readers. A B-tree's Copy method writes to its receiver, so clone calls Copy on a shallow copy of
+// each tree.
 func (r *Records[T]) clone() Records[T] {
 	byID, links := r.byID, r.links
 	return Records[T]{byID: *byID.Copy(), links: *links.Copy(), linksOf: r.linksOf}

@@ -89,7 +89,8 @@ func TestConcurrentClone(t *testing.T) {
 	}
 }
 
-// BenchmarkChange measures a view's cost for one changed record, by number of machines.
+// BenchmarkChange measures how long a view takes to apply a change to one record, for different
+// numbers of machines.
 func BenchmarkChange(b *testing.B) {
 	for _, n := range []int{1_000, 10_000, 100_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {

@@ -47,8 +47,8 @@ func AssignedTo(m *argonv1.Machine, serverID string) bool {
 	return serverID != "" && (a.GetServerId() == serverID || a.GetMigration().GetToServerId() == serverID)
 }
 
-// UsesCheckpoint reports whether the given server is assigned a machine that either owns checkpoint
-// c or is waiting to resume from it.
+// UsesCheckpoint reports whether a machine that is assigned to the given server owns checkpoint c
+// or is waiting to resume from c.
 func (st *State) UsesCheckpoint(serverID string, c *argonv1.Checkpoint) bool {
 	if AssignedTo(st.Machines.Get(c.GetMachineId()), serverID) {
 		return true
@@ -108,10 +108,9 @@ func redactSpec(s *argonv1.MachineSpec) {
 	}
 }
 
-// redactedForCopy is like the redacted function, but is used to make a copy of the catalog. If
-// redaction removes a workload's command line or environment, the workload is also marked as
-// stopped, so that a cluster recovered from the copy does not run it with an incomplete
-// configuration.
+// redactedForCopy returns a record without its private fields, for use in a copy of the catalog. A
+// workload that loses its command line or environment is also marked as stopped. Otherwise a
+// cluster that is recovered from the copy would run the workload with an incomplete configuration.
 func redactedForCopy(r Record) Record { return kindOfRecord(r).redacted(r, true) }
 
 func disableMachine(r *argonv1.Machine) {

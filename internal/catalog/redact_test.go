@@ -9,8 +9,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// A server receives a workload's private fields, which may hold credentials, only while the
-// workload is assigned to it. This holds whatever the reason that the server receives the record.
+// A workload's private fields may hold credentials. A server receives these fields only while the
+// workload is assigned to that server, even if the server receives the rest of the record for
+// another reason.
 func TestPartHidesPrivateFields(t *testing.T) {
 	const private = "hunter2"
 	meta := func(id string) *argonv1.Meta { return &argonv1.Meta{Id: id, Name: id} }

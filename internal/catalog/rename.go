@@ -6,14 +6,14 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// PutMachine adds a machine update that may change the name and addresses. The argument "was" is
-// the record as it was read. The old name and addresses are released. The commit fails with
-// ErrExists if the new name is taken, and with ErrConflict if an address is taken or a network no
-// longer exists.
+// PutMachine adds an update of machine m to the transaction. The update may change the machine's
+// name and addresses, and releases the old ones. The argument "was" is the machine's record before
+// the change. The commit fails with ErrExists if the new name is taken. It fails with ErrConflict
+// if an address is taken or a network no longer exists.
 func (x *Txn) PutMachine(m, was *argonv1.Machine) *Txn { return replace(x, machines, m, was) }
 
-// PutNetwork adds a network update that may change the name. The argument "was" is the record as it
-// was read. See PutMachine.
+// PutNetwork adds an update of network n to the transaction. The update may rename the network. The
+// argument "was" is the network's record before the change. See PutMachine.
 func (x *Txn) PutNetwork(n, was *argonv1.Network) *Txn { return replace(x, networks, n, was) }
 
 func replace[T Record](x *Txn, t descriptor[T], r, was T) *Txn {

@@ -21,9 +21,9 @@ const stoppedPause = 25 * time.Millisecond
 // ErrIndeterminate reports that a change may or may not have been committed.
 var ErrIndeterminate = errors.New("a voter stopped while the change was being committed, and its outcome is unknown")
 
-// retryStopped calls the write function again for as long as it fails because a voter is stopping,
-// up to requestTimeout. The write must be safe to repeat. The first result is the error of the
-// first attempt that failed in this way, if any. The second is the error of the last attempt.
+// retryStopped calls write, and retries for up to requestTimeout while write fails because a voter
+// is stopping. The write must be safe to repeat. The result "interrupted" is the first error that a
+// stopping voter caused, or nil. The result err is the error of the last attempt.
 func retryStopped(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -40,9 +40,10 @@ func retryStopped(ctx context.Context, write func(context.Context) error) (inter
 	}
 }
 
-// committedBefore reports whether a transaction's preconditions failed because an earlier attempt
-// had already committed it. It also returns the revision of that commit, or 0 if the transaction
-// only deletes. The "found" slice holds the current value of each precondition's key, in order.
+// committedBefore reports whether a retried transaction failed only because an earlier attempt had
+// already been committed. It also returns the revision of that commit, or 0 if the transaction
+// contains only deletions. The "found" slice holds the current value of each precondition's key, in
+// order.
 func committedBefore(changes []change, found []*mvccpb.KeyValue) (revision int64, ok bool) {
 	for _, c := range changes {
 		guarded := found[:len(c.guards)]

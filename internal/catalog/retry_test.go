@@ -17,7 +17,8 @@ import (
 // stoppingVoter fails one transaction as a stopping etcd member does.
 type stoppingVoter struct {
 	pb.KVClient
-	// next runs in place of the next transaction, which it can still commit by calling propose.
+	// next is called instead of committing the next transaction. It can call propose to commit that
+	// transaction anyway.
 	next func(propose func())
 }
 

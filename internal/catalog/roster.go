@@ -60,8 +60,9 @@ func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, e
 	return told, nil
 }
 
-// knownServers describes the server records that st already holds, so that the next server to
-// stream the catalog to this one need not resend them. It returns nil if st holds the full catalog.
+// knownServers returns a summary of the server records that st already holds. The summary is sent
+// when a new catalog stream is opened, so that the sender can skip those records. It returns nil if
+// st holds the full catalog.
 func (st *State) knownServers() *argonv1.KnownServers {
 	if st == nil || st.ScopeServerID == "" {
 		return nil
@@ -69,8 +70,9 @@ func (st *State) knownServers() *argonv1.KnownServers {
 	return &argonv1.KnownServers{Revision: st.Revision, Count: uint32(st.Servers.Len())}
 }
 
-// knownServersExist reports whether every server that "known" describes still exists in st. The
-// state must be at least as new as that description.
+// knownServersExist reports whether st still contains all the servers that a follower already knows
+// about. The argument "known" is the follower's summary of those servers. st must be at least as
+// new as the summary.
 func knownServersExist(known *argonv1.KnownServers, st *State) bool {
 	if known == nil {
 		return false
@@ -84,8 +86,8 @@ func knownServersExist(known *argonv1.KnownServers, st *State) bool {
 	return left == known.GetCount()
 }
 
-// otherServers returns the server records to include in the first update to a server that streams
-// the catalog from this one.
+// otherServers returns the server records to include in the first catalog update that is sent to a
+// follower.
 func (p *followerState) otherServers(st *State) (news []*argonv1.CatalogRecord, err error) {
 	for id, s := range st.Servers.All() {
 		if id == p.serverID || p.kept != nil && s.GetMeta().GetRevision() <= p.kept.GetRevision() {

@@ -10,30 +10,34 @@ import (
 )
 
 // This file contains the pure functions that compute a server's scope: the records that are
-// relevant to it. A server that does not store the catalog receives these records and no others.
+// relevant to the server. A server that does not store the catalog receives these records and no
+// others.
 //
 // Some small tables are in every scope: the cluster, the servers, the voters' leases, the client
 // certificates, the machines with published ports (because every server serves those ports), and
-// the networks for which servers must create bridges. The rest of a scope is whatever is stored or
-// runs on the server, the records that those depend on, and the leases of the other servers
-// involved. For a remote machine that shares a network with a local one, the server receives only
-// its identity and location, because there may be many such machines and most of their changes are
-// irrelevant to it.
+// the networks for which servers must create bridges. A scope also contains the objects that are
+// stored or run on the server, the records that those objects depend on, and the leases of the
+// other servers involved.
+//
+// A remote machine may share a network with a local machine. The server receives only the identity
+// and location of such a remote machine. There may be many of them, and most of their changes are
+// irrelevant to the server.
 
-// serverScope is the set of records that are relevant to one server. It excludes the records that
-// every server receives.
+// serverScope is the set of records that are relevant to one server. It excludes the global
+// records, which are sent to all servers.
 type serverScope struct {
 	st       *State
 	serverID string
-	// version changes whenever the scope is recomputed.
+	// version changes whenever this set of records is recomputed.
 	version int
 	refs    map[Ref]struct{}
-	// followed holds the records in refs that can pull other records into the scope by referring to
-	// them. A change to such a record can alter the scope even if the record's own index keys stay
-	// the same.
+	// followed is the subset of refs whose references to other records are followed, so that the
+	// server receives those other records too. A change to a record in this subset can therefore
+	// alter what the server receives, even if the record's index keys stay the same.
 	followed map[Ref]struct{}
-	// links holds the secondary index keys that were queried to compute the scope. A record that
-	// becomes indexed under one of these keys enters the scope.
+	// links holds the secondary index keys that were queried to find the records that are relevant
+	// to the server. Any record that is later indexed under one of these keys also becomes
+	// relevant.
 	links map[string]struct{}
 	// networks holds the networks of the server's machines.
 	networks map[string]struct{}
@@ -68,7 +72,8 @@ func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 	return c
 }
 
-// add adds a record to the scope and reports whether it is new. The record need not exist yet.
+// add adds a record to the set that the server receives, and reports whether the record was not in
+// the set before. The record need not exist in the catalog yet.
 func (c serverScope) add(kind, id string) bool {
 	_, known := c.refs[Ref{kind, id}]
 	c.refs[Ref{kind, id}] = struct{}{}
@@ -82,7 +87,8 @@ func (c serverScope) addLeases(serverIDs ...string) {
 	}
 }
 
-// image adds an image and the leases of the servers that it can be fetched from.
+// image adds an image to the records that the server receives. It also adds the leases of the
+// servers from which the image can be fetched.
 func (c serverScope) image(id string) {
 	if c.add(KindImage, id) {
 		for _, from := range c.st.Images.Get(id).GetCopies() {
@@ -91,7 +97,8 @@ func (c serverScope) image(id string) {
 	}
 }
 
-// machine adds a machine that is on this server or moving to it, with its disks and checkpoints.
+// machine adds a machine, its disks and its checkpoints to the records that the server receives.
+// The machine is on that server or is moving to it.
 func (c serverScope) machine(m *argonv1.Machine) {
 	id := m.GetMeta().GetId()
 	c.add(KindMachine, id)
@@ -133,7 +140,8 @@ func (c serverScope) machine(m *argonv1.Machine) {
 	}
 }
 
-// network adds a network of a local machine, with its firewall rules.
+// network adds a network and its firewall rules to the records that the server receives. One of the
+// server's machines uses the network.
 func (c serverScope) network(id string) {
 	if id == "" {
 		return
@@ -145,7 +153,8 @@ func (c serverScope) network(id string) {
 	}
 }
 
-// checkpoint adds a checkpoint, its machine, its volumes, and the lease of its server.
+// checkpoint adds a checkpoint to the records that the server receives. It also adds the
+// checkpoint's machine and volumes, and the lease of the checkpoint's server.
 func (c serverScope) checkpoint(cp *argonv1.Checkpoint) {
 	c.add(KindCheckpoint, cp.GetMeta().GetId())
 	c.followed[Ref{KindCheckpoint, cp.GetMeta().GetId()}] = struct{}{}
@@ -157,7 +166,8 @@ func (c serverScope) checkpoint(cp *argonv1.Checkpoint) {
 	}
 }
 
-// volume adds a volume, its base, and the machines that use it.
+// volume adds a volume to the records that the server receives. It also adds the volume's base and
+// the machines that use the volume.
 func (c serverScope) volume(id string) {
 	if !c.add(KindVolume, id) {
 		return
@@ -189,7 +199,8 @@ const (
 	extentFull
 )
 
-// record returns a record from the State that the scope was computed from, or nil if there is none.
+// record looks up r in the State from which c was computed. It returns nil if there is no such
+// record.
 func (c serverScope) record(r Ref) proto.Message {
 	if k := kindOf(r); k != nil && c.st != nil {
 		return k.record(c.st, r.ID)
@@ -220,8 +231,8 @@ func (c serverScope) extent(r Ref, record proto.Message) extent {
 	return extentNone
 }
 
-// briefMachine returns the summary of a machine that is sent to other servers whose own machines
-// share a network with it.
+// briefMachine returns a summary of machine m. A server receives this summary if one of its own
+// machines shares a network with m.
 func briefMachine(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
@@ -232,9 +243,9 @@ func briefMachine(m *argonv1.Machine) *argonv1.Machine {
 	}
 }
 
-// checkpoints returns the checkpoints in the scope. They must be rechecked whenever the scope
-// changes, because the server can gain or lose access to a checkpoint's private fields without any
-// change to the checkpoint itself.
+// checkpoints returns the checkpoints among the records that the server receives. They must be
+// rechecked whenever that set of records changes. The server can gain or lose access to a
+// checkpoint's private fields even though the checkpoint itself has not changed.
 func (c serverScope) checkpoints() map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for r := range c.followed {
@@ -245,9 +256,9 @@ func (c serverScope) checkpoints() map[Ref]struct{} {
 	return refs
 }
 
-// changedNetworkMembers compares a server's old and new scope (the set of records that it
-// receives), and returns the machines of each network that entered or left it. If afresh is true,
-// it returns the machines of every network in either scope.
+// changedNetworkMembers compares the networks that a server used before a change with the networks
+// that it uses now. It returns the machines in every network that was added or removed. If afresh
+// is true, it also returns the machines in the unchanged networks.
 func changedNetworkMembers(before, now serverScope, afresh bool) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for _, c := range []serverScope{before, now} {
@@ -265,7 +276,7 @@ func changedNetworkMembers(before, now serverScope, afresh bool) map[Ref]struct{
 }
 
 // structuralChanges returns the changes that may alter which records the server receives. It omits
-// changed records that still refer to the same other records.
+// a changed record if that record's references to other records are unchanged.
 func (c serverScope) structuralChanges(st *State, changes Changes) Changes {
 	rest := Changes{All: changes.All, Refs: map[Ref]struct{}{}}
 	for r := range changes.Refs {
@@ -304,8 +315,8 @@ func sameReferences(was, is proto.Message) bool {
 	return false
 }
 
-// changedBy reports whether a server's reconcilers may have work after the changes, because they
-// affect records that are in the scope or may now enter it.
+// changedBy reports whether the changes may give the server's reconcilers work to do. That is the
+// case if a changed record is relevant to the server or may have become relevant.
 func (c serverScope) changedBy(st *State, changes Changes) bool {
 	for r := range changes.Refs {
 		k := kindOf(r)
@@ -390,8 +401,8 @@ func serversOf(states ...*State) map[Ref]struct{} {
 	return refs
 }
 
-// leasesOf returns the leases of the servers whose records changed. These leases must be rechecked
-// because, when a server becomes a voter, its lease must be sent to every server.
+// leasesOf returns the leases of the servers whose records changed. A changed server may have
+// become a voter, and a voter's lease must be sent to every server.
 func leasesOf(changes Changes) map[Ref]struct{} {
 	refs := map[Ref]struct{}{}
 	for r := range changes.Refs {
@@ -408,15 +419,16 @@ type followerState struct {
 	// volumeIDs lists the volumes that the server's clients need.
 	volumeIDs []string
 	scope     serverScope
-	// kept describes the server records that the receiving server already had before its first
-	// update. It is nil if all server records must be sent.
+	// kept summarizes the server records that the follower already had before its first update. It
+	// is nil if all server records must be sent.
 	kept   *argonv1.KnownServers
 	roster *roster
 }
 
-// advance returns the records to send to bring the server up to a newer state. changes must list
-// every difference from the previous state. The cost is linear in the number of changes and, if
-// they affect the scope, in the size of the scope.
+// advance returns the records that the follower needs in order to reach the newer state st. The
+// "changes" argument must list every difference from the previous state. The cost is linear in the
+// number of changes. If the changes affect which records the follower receives, the cost is also
+// linear in the number of those records.
 func (p *followerState) advance(st *State, changes Changes, volumeIDs []string) (updates []*argonv1.CatalogRecord, err error) {
 	before := p.scope
 	now := before

@@ -73,8 +73,9 @@ func applyUpdates(t interface{ Fatal(...any) }, st *State, news []*argonv1.Catal
 	return next
 }
 
-// After any sequence of changes, a server that applies every update holds the latest version of
-// exactly the records that are relevant to it, even though it is not notified of other changes.
+// A server is sent updates only for the records that are relevant to it. After any sequence of
+// changes, those updates must leave the server with exactly the relevant records, each in its
+// latest version.
 func TestScopeTracksChanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := rapid.SampledFrom([]string{"a", "b", "c", "d"})
@@ -237,7 +238,8 @@ func TestServerScope(t *testing.T) {
 	if news, err := p.advance(next, changes, nil); err != nil || len(news) > 0 {
 		t.Errorf("updates for another server's machine: %v, %v", news, err)
 	}
-	// A change to a machine that has a replica on this server sends that machine and nothing else.
+	// When a machine whose volume has a replica on this server changes, the server is sent only
+	// that machine's record.
 	next = next.Clone()
 	near := proto.CloneOf(next.Machines.Get("has a disk on me"))
 	near.Status = &argonv1.MachineStatus{Reason: "new"}
@@ -249,7 +251,8 @@ func TestServerScope(t *testing.T) {
 	if news, err := p.advance(next, changes, nil); err != nil || len(news) != 1 {
 		t.Errorf("updates for a neighbor: %v, %v", news, err)
 	}
-	// For a machine that only shares a network with a local one, only its location is sent.
+	// If a remote machine merely shares a network with a local machine, the server is sent only the
+	// remote machine's location.
 	for _, c := range []struct {
 		change func(*argonv1.Machine)
 		told   int
@@ -269,7 +272,7 @@ func TestServerScope(t *testing.T) {
 			t.Errorf("updates for a machine in a shared network: %v, %v; want %d records", news, err, c.told)
 		}
 	}
-	// Once a local machine joins a network, the network's members are sent.
+	// Once a local machine joins a network, the server is sent the machines in that network.
 	for _, joins := range []struct {
 		id   string
 		told int
@@ -282,9 +285,9 @@ func TestServerScope(t *testing.T) {
 			t.Errorf("updates after %s joined a network: %v, %v; want %d records", joins.id, news, err, joins.told)
 		}
 	}
-	// A volume's index keys name the server that has it attached, but not the machine that uses it.
-	// The set of records that the server receives must still be updated when only that machine
-	// changes.
+	// Change only which machine uses a volume. This leaves the volume's index keys the same,
+	// because they name the attaching server and not the machine. The set of records that the
+	// server receives must be updated anyway.
 	next = next.Clone()
 	attached := proto.CloneOf(next.Volumes.Get("replica on me"))
 	attached.Attachment = &argonv1.Attachment{ServerId: "other", MachineId: "comes to other"}

@@ -23,8 +23,8 @@ var ErrPart = errors.New("this server has only a partial view of the catalog: as
 // maxBatchBytes limits the size of the records in one message. A single record may exceed it.
 const maxBatchBytes = 1 << 20
 
-// Requests is the stream of requests from a server that follows the catalog through this one, and
-// Responses is the stream of responses to that server.
+// Requests is the stream of requests from a follower, and Responses is the stream of responses to
+// that follower.
 type (
 	Requests interface {
 		Receive() (*argonv1.FollowCatalogRequest, error)
@@ -34,10 +34,10 @@ type (
 	}
 )
 
-// Serve sends a server the records that are relevant to it and then streams changes to them, until
-// the request stream, the view or ctx ends. It returns ErrPart if this view does not hold the full
-// catalog. The goroutine that reads requests exits only when that stream ends, so the caller must
-// close the stream after Serve returns.
+// Serve sends a follower the records that are relevant to it, and then streams changes to those
+// records. It returns when the request stream ends, the view stops or ctx is done. It returns
+// ErrPart if this view does not hold the full catalog. The caller must close the request stream
+// after Serve returns, so that the goroutine that reads requests exits.
 func (v *View) Serve(ctx context.Context, serverID string, requests Requests, answers Responses) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -92,10 +92,10 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	}
 }
 
-// batchDelayPerServer sets how long updates to a server are batched after the set of records that
-// it receives has been recomputed. The delay is this value times the number of servers. Batching
-// helps because recomputation takes about a millisecond, and one new machine is often followed by
-// more.
+// batchDelayPerServer, multiplied by the number of servers, is how long further updates to a
+// follower are batched. The delay starts whenever the follower's set of relevant records has been
+// recomputed. Batching helps because each recomputation takes about a millisecond, and new machines
+// are often created in bursts.
 const batchDelayPerServer = 100 * time.Microsecond
 
 // followerSession holds the state for streaming the catalog to one other server.
@@ -112,14 +112,15 @@ type followerSession struct {
 	sending    sync.Mutex
 }
 
-// respond sends the pending updates. If there are none, it responds only to an explicit request.
+// respond sends the pending catalog updates to the follower. If there are no updates, it sends a
+// response only if the follower asked for one (req is not nil).
 func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalogRequest) error {
 	volumeIDs := s.portion.volumeIDs
 	if req != nil {
 		volumeIDs = req.GetVolumeIds()
-		// Wait until this view reaches the revision that the client asked for, but do not forward
-		// that request upstream. The client is an untrusted server, and a request for a revision
-		// that does not exist would never be answered.
+		// Wait until this view reaches the revision that the follower asked for. Do not request
+		// that revision from this view's own source. The follower is untrusted and might name a
+		// revision that does not exist, and such a request would never be answered.
 		if s.view.waitFor(ctx, req.GetRevision(), 0) != nil {
 			return nil // the call is ending
 		}
@@ -193,17 +194,19 @@ func (s *followerSession) pendingUpdates(ctx context.Context, volumeIDs []string
 	return st, records, nil
 }
 
-// await acquires a slot in the semaphore, and reports false if the call ends first. The semaphore
-// limits CPU use: after a server loss, thousands of servers need catalog updates at once, which
-// could starve this server's lease renewals. A waiting server receives keepalives, because getting
-// the catalog from another server would cost more than waiting.
+// await acquires a slot in the semaphore "turns". It reports false if the RPC ends first.
+//
+// The semaphore limits CPU use. After a server fails, thousands of followers need catalog updates
+// at once, and that load could starve this server's lease renewals. A waiting follower is sent
+// keepalives so that it does not switch to another server, which would cost more than waiting.
 func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool {
 	select {
 	case turns <- struct{}{}:
 		return true
 	default:
 	}
-	// Send keepalives from a separate goroutine, so that this one keeps its place in the queue.
+	// Send keepalives from a separate goroutine, so that the current goroutine keeps its place in
+	// the semaphore's queue.
 	waiting, over := context.WithCancel(ctx)
 	defer over()
 	s.keepalives.Go(func() {

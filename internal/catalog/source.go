@@ -27,8 +27,8 @@ type Source struct {
 	// Follow opens a catalog stream to another server. The stream ends with ctx.
 	Follow func(ctx context.Context, at *argonv1.Server) Stream
 	picker SourcePicker
-	// refused counts the consecutive attempts in which no server responded to a request to stream
-	// the catalog. When it reaches maxRefusals, the view reads the full catalog from etcd until
+	// refused counts the consecutive attempts to open a catalog stream that no server answered.
+	// When the count reaches maxRefusals, the view reads the full catalog from etcd until the time
 	// fallbackUntil.
 	refused       int
 	fallbackUntil time.Time
@@ -86,9 +86,9 @@ func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 	}
 }
 
-// KeepWhole makes a view that currently holds the full catalog keep all of it until release is
-// called. ok is false if the view does not hold the full catalog. Callers that use several
-// successive states need this so that records do not disappear between them.
+// KeepWhole prevents a view that holds the full catalog from becoming a partial view until release
+// is called. ok is false if the view does not hold the full catalog. A caller that reads several
+// successive states uses KeepWhole so that no records disappear from one state to the next.
 func (v *View) KeepWhole() (release func(), ok bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -140,8 +140,9 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 		return false, err
 	}
 	if v.State() == nil {
-		// Require the catalog's latest revision. A partitioned voter serves stale data, which would
-		// make a server that has just restarted treat its own guests as terminated.
+		// Wait for the catalog's latest revision, because a partitioned voter serves stale data.
+		// With stale data, a server that has just restarted would treat its own guests as
+		// terminated.
 		if err := v.wantNewest(ctx, timeout); err != nil {
 			return false, err
 		}
@@ -163,7 +164,8 @@ func (v *View) followSource(ctx context.Context, timeout time.Duration) (followe
 	return followed, fmt.Errorf("stream the catalog from server %s: %w", at.GetMeta().GetName(), err)
 }
 
-// wantNewest raises the revision that the view asks its source for to the catalog's current one.
+// wantNewest reads the catalog's current revision. It then makes the view ask the server that it
+// follows for at least that revision.
 func (v *View) wantNewest(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -252,15 +254,16 @@ type followClient struct {
 	view   *View
 	stream Stream
 	cancel func()
-	// next is the state being received, or nil between states. The "changes" field lists what
-	// changed in that state, and "began" is true once a first state has been received.
+	// next is the catalog state that is being assembled from responses, or nil if none is in
+	// progress. The "changes" field lists what changed in that state. The "began" field is true
+	// once the first complete state has been received.
 	next    *State
 	changes Changes
 	began   bool
 }
 
-// request asks the source for its current revision. It cancels the stream if sending blocks for
-// longer than timeout.
+// request asks the server that streams the catalog for its current revision. It cancels the stream
+// if sending blocks for longer than timeout.
 func (p *followClient) request(timeout time.Duration, known *argonv1.KnownServers) error {
 	v := p.view
 	v.mu.Lock()
@@ -278,8 +281,8 @@ func (p *followClient) request(timeout time.Duration, known *argonv1.KnownServer
 	return nil
 }
 
-// take applies a response. It returns true if the response was the last one of a state, in which
-// case that state is published.
+// take applies one response from the catalog stream. A new catalog state may span several
+// responses. If this response completes the state, take publishes the state and returns true.
 func (p *followClient) take(res *argonv1.FollowCatalogResponse) (whole bool, err error) {
 	v := p.view
 	if res.GetMore() && len(res.GetRecords()) == 0 {

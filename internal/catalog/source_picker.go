@@ -45,10 +45,10 @@ func DesiredRelays(servers int) int {
 	return (servers+followersPerRelay-1)/followersPerRelay + 1
 }
 
-// SourcePicker chooses the catalog source for one server. Each server ranks the sources in its own
-// order (rendezvous hashing; Thaler and Ravishankar, 1998). Followers are therefore spread evenly,
-// and when a source is added or removed only its own followers move. It is not safe for concurrent
-// use.
+// SourcePicker chooses the source (a voter or a relay) from which one follower streams the catalog.
+// Each follower ranks the sources in a different order (rendezvous hashing; Thaler and Ravishankar,
+// 1998). Followers are therefore spread evenly. When a source is added or removed, only the
+// followers of that source move. SourcePicker is not safe for concurrent use.
 type SourcePicker struct {
 	ServerID string
 	failed   map[string]time.Time
@@ -56,7 +56,8 @@ type SourcePicker struct {
 	next time.Time
 }
 
-// Failed records that a source stopped responding or never responded.
+// Failed records that the given voter or relay did not respond, or stopped responding, on the
+// catalog stream.
 func (t *SourcePicker) Failed(serverID string, now time.Time) {
 	if t.failed == nil {
 		t.failed = map[string]time.Time{}
@@ -64,9 +65,9 @@ func (t *SourcePicker) Failed(serverID string, now time.Time) {
 	t.failed[serverID] = now
 }
 
-// Choose returns the source to use now, or nil if none is known. Relays are preferred over voters,
-// unless there are too few relays. If all sources have failed, it returns the one that failed
-// longest ago.
+// Choose returns the server from which to stream the catalog now, or nil if none is known. Relays
+// are preferred over voters, unless there are too few relays. If every candidate has failed, Choose
+// returns the candidate whose failure is oldest.
 func (t *SourcePicker) Choose(st *State, now time.Time) *argonv1.Server {
 	t.next = now.Add(sourceRecheckInterval/2 + rand.N(sourceRecheckInterval/2))
 	maps.DeleteFunc(t.failed, func(_ string, at time.Time) bool { return now.Sub(at) >= sourceFailureBackoff })
@@ -92,8 +93,8 @@ func (t *SourcePicker) Choose(st *State, now time.Time) *argonv1.Server {
 	})
 }
 
-// ShouldSwitch reports whether it is time to switch from the given source to another. Most calls
-// return immediately.
+// ShouldSwitch reports whether it is time to stop streaming the catalog from the given server and
+// use another server. Most calls return immediately.
 func (t *SourcePicker) ShouldSwitch(st *State, teller string, now time.Time) bool {
 	if now.Before(t.next) {
 		return false
@@ -123,9 +124,9 @@ func (v *View) pickSource(ctx context.Context, timeout time.Duration) (at *argon
 	return at, len(st.Cluster.GetRelayIds())+DesiredRelays(st.Servers.Len()) > 0, nil
 }
 
-// readSources reads from etcd the records needed to choose a server to stream the catalog from. As
-// long as some relay has not been tried, it avoids reading every server record, because after a
-// power failure thousands of servers make this call at once.
+// readSources reads the records that are needed to choose a server from which to stream the
+// catalog. It reads all server records from etcd only if no untried relay remains. That read is
+// avoided because thousands of servers call readSources at once after a power failure.
 func (v *View) readSources(ctx context.Context) (st *State, err error) {
 	if remote := v.store.etcd.remote(); remote != nil {
 		return readRemoteSources(ctx, remote)

@@ -229,8 +229,8 @@ func TestPartialViewWithOldVoters(t *testing.T) {
 	}
 }
 
-// A server's first state must not be the stale state of a partitioned voter, or the server would
-// treat its own guests as terminated.
+// A server must not load its initial catalog state from a partitioned voter. That state is stale,
+// so the server would treat its own guests as terminated.
 func TestPartialViewStartsAtLatestRevision(t *testing.T) {
 	w := newPartialViewFixture(t)
 	cutOff := catalog.NewView(w.store, slog.New(slog.DiscardHandler))
@@ -316,8 +316,8 @@ func TestIncludedVolume(t *testing.T) {
 	await(w.view, func(st *catalog.State) bool { return st.Volumes.Len() == 0 }) // the volume has been released
 }
 
-// When a view starts streaming the catalog from a different server, that server does not resend the
-// server records that the view already has, and the view misses no change to them.
+// When a view switches to a new source server, the new source does not resend the server records
+// that the view already has. The view still receives every change to those records.
 func TestPartialViewKeepsServers(t *testing.T) {
 	w := newPartialViewFixture(t)
 	extra := &argonv1.Server{Meta: &argonv1.Meta{Name: "extra"}, Roles: record.AllRoles()}

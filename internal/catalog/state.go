@@ -10,10 +10,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// State is a snapshot of the catalog at one revision, without events, tokens and the cluster's own
-// secrets. It holds either the full catalog or only the records relevant to one server (see
-// scope.go). A State must not be modified once it is shared, and the records in it must never be
-// modified. Records are keyed by ID; Leases and Usage are keyed by server ID.
+// State is a snapshot of the catalog at one revision. It omits events, tokens and the cluster's
+// internal secrets. It holds either the full catalog or only the records relevant to one server
+// (see scope.go). A State must not be modified once it is shared, and its records must never be
+// modified. Records are keyed by ID, except that Leases and Usage are keyed by server ID.
 type State struct {
 	// Revision is the etcd revision. The state contains every write up to it and none after it.
 	Revision     int64

@@ -61,8 +61,8 @@ type Store struct {
 	Secrets  *Table[*argonv1.Secret]
 	Tokens   *Table[*argonv1.Token]
 	Events   *Events
-	// Audit records who requested what. It is separate from Events so that a burst of events, such
-	// as from a lost rack, does not evict its entries.
+	// Audit is the log of who made which request. It is separate from Events so that a burst of
+	// events, such as after a rack fails, cannot evict audit entries.
 	Audit *Events
 
 	FloatingIPs *Table[*argonv1.FloatingIP]
@@ -222,9 +222,9 @@ func (s *Store) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster))
 	}
 }
 
-// PutLease writes the record that marks a server as alive, and attaches it to an etcd lease, so
-// that it is deleted when the lease expires. It replaces any record left by an earlier run of the
-// server's daemon.
+// PutLease writes the record that marks a server as alive. The record is attached to an etcd lease,
+// so etcd deletes the record when that lease expires. PutLease replaces any record left by an
+// earlier run of the server's daemon.
 func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, l *argonv1.Lease) error {
 	value, err := proto.Marshal(l)
 	if err != nil {

@@ -6,18 +6,18 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// subscriberIndex tracks the servers to which a view streams the catalog, indexed by the records
-// that concern them. A change wakes only the affected subscribers, regardless of the total number.
-// It is guarded by View.mu.
+// subscriberIndex tracks the followers (subscribers) to which a view streams the catalog. It
+// indexes them by the records that they receive, so that a change wakes only the affected
+// subscribers. It is guarded by View.mu.
 type subscriberIndex struct {
 	all map[*subscriber]struct{}
 	// unfiltered holds the subscribers for which the set of relevant records is being recomputed.
 	// Until that finishes, they are notified of every change.
 	unfiltered map[*subscriber]struct{}
-	// These maps find the subscribers that a change affects. byRef is keyed by the records that a
-	// subscriber receives. The "linked" map is keyed by the index keys that would make a record
-	// relevant to the subscriber. The "members" map is keyed by the networks in which the
-	// subscriber has a machine.
+	// These maps are used to find the subscribers that a change affects. byRef maps a record to the
+	// subscribers that receive it. The "linked" map is keyed by secondary index key: a record that
+	// is indexed under that key is relevant to the listed subscribers. The "members" map is keyed
+	// by network, and lists the subscribers that have a machine in that network.
 	byRef   map[Ref][]*subscriber
 	linked  map[string][]*subscriber
 	members map[string][]*subscriber
@@ -75,7 +75,7 @@ func (v *View) stateIfUnchanged(l *subscriber) *State {
 	return v.state
 }
 
-// setInterests sets the records that concern a subscriber from now on.
+// setInterests sets the records whose changes are reported to a subscriber from now on.
 func (v *View) setInterests(l *subscriber, told serverScope) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -142,13 +142,13 @@ func (a subscriberIndex) notify(was, is *State, changes Changes) {
 	}
 }
 
-// lazyWakeThreshold is a number of subscribers. If a view has more than this, a non-urgent change
-// does not wake all of them.
+// lazyWakeThreshold is the number of subscribers above which a view no longer wakes all of them for
+// a non-urgent change.
 const lazyWakeThreshold = 50
 
 // mayWait reports whether a change can be delayed until a subscriber's next update, which is due
-// within seconds. That is true only for a change to a server record that neither removes the server
-// nor revokes its certificate.
+// within seconds. Only changes to server records can be delayed. Removing a server or revoking its
+// certificate is never delayed.
 func mayWait(was, is *State, r Ref) bool {
 	if r.Kind != KindServer {
 		return false

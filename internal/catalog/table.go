@@ -86,7 +86,7 @@ func (t descriptor[T]) describe(r T) string {
 	return t.kind + " " + t.id(r)
 }
 
-// check rejects an ID or name that would produce a wrong key.
+// check rejects a record whose ID or name would produce an invalid etcd key.
 func (t descriptor[T]) check(r T) error {
 	if id := t.id(r); id == "" || strings.Contains(id, "/") {
 		return fmt.Errorf("catalog: invalid %s ID %q", t.kind, id)

@@ -13,13 +13,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Txn is an atomic change to several records of any kind. Each record may appear in it only once.
-// It is not safe for concurrent use.
+// Txn is an atomic change to several records of any kind. Each record may appear in a Txn only
+// once. A Txn is not safe for concurrent use.
 //
-// A Txn captures records at the time they are added and does not modify them. The only exception is
-// Create, which fills in the record's ID and creation time. A record from a View's State can
-// therefore be passed to Put without copying it. Doing so makes the commit fail if that record has
-// changed. Read the records again to get their new revisions.
+// A Txn captures each record when the record is added, and does not modify it. The only exception
+// is Create, which fills in the record's ID and creation time. A record from a View's State can
+// therefore be passed to Put without being copied. The commit then fails if that record has changed
+// in the catalog. After a commit, read the records again to get their new revisions.
 //
 // As configured by internal/cluster, etcd accepts 2048 operations per transaction, which is enough
 // for 1,000 records.
@@ -38,7 +38,8 @@ func (x *Txn) Create(r Record) *Txn { return x.add(r, creating) }
 // Put adds the update of a record; see Table.Put.
 func (x *Txn) Put(r Record) *Txn { return x.add(r, putting) }
 
-// Touch puts an unchanged record, unless the transaction already has a change to that record.
+// Touch adds a write of r with its content unchanged. It does nothing if the transaction already
+// changes that record.
 func (x *Txn) Touch(r Record) *Txn {
 	if c, err := changeOf(r, putting); err == nil && slices.ContainsFunc(x.changes, func(other change) bool { return other.key == c.key }) {
 		return x
@@ -177,8 +178,8 @@ func (g guard) read() clientv3.Op {
 	return clientv3.OpGet(g.key)
 }
 
-// holds reports whether the precondition is true for a key that was read. It evaluates locally the
-// condition that the compare method builds for etcd.
+// holds reports whether a key that was read from etcd satisfies the precondition. It is the local
+// equivalent of the comparison that guard.compare sends to etcd.
 func (g guard) holds(found *mvccpb.KeyValue) bool {
 	switch {
 	case g.present:
@@ -269,8 +270,9 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 	if grows(changes, apart) {
 		common = append(common, notFullGuard())
 	}
-	// Check the preconditions on separately stored cloud-init content last. Only the first failed
-	// precondition is reported, and those on records give more useful errors.
+	// Cloud-init content is stored separately from its record. Put the preconditions on that
+	// content last, because only the first failed precondition is reported, and a precondition on a
+	// record gives a more useful error.
 	all := append([]change{{what: changes[0].what, guards: common}}, changes...)
 	all = append(all, change{what: changes[0].what, guards: apart.guards(), ops: apart.ops})
 	var guards []clientv3.Cmp
@@ -297,14 +299,15 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 		return 0, failedGuardError(all, readResults(res))
 	}
 	for _, id := range apart.released {
-		// Content that cannot be deleted now is garbage-collected later.
+		// Ignore the error. Cloud-init content that cannot be deleted now is garbage-collected
+		// later.
 		_ = dropContent(ctx, e, id)
 	}
 	return res.Header.Revision, nil
 }
 
-// readResults returns the values that a failed transaction read for the keys of its preconditions.
-// The entry for a missing key is nil.
+// readResults returns the key-value pairs that etcd sent back with a failed transaction, one for
+// each precondition. The entry for a missing key is nil.
 func readResults(res *clientv3.TxnResponse) []*mvccpb.KeyValue {
 	found := make([]*mvccpb.KeyValue, len(res.Responses))
 	for i, r := range res.Responses {

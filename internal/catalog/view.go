@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// watchIdleTimeout is how long the watch may be idle before the view requests a progress
-	// notification. If no notification arrives within the same time, the view abandons the watch,
-	// because an etcd member can freeze or lose power without any error on the connection. The
-	// timeout is short because an expired lease must appear in the view well within one lease
-	// period.
+	// watchIdleTimeout is how long the etcd watch may be idle before the view requests a progress
+	// notification. If the notification does not arrive within another watchIdleTimeout, the view
+	// abandons the watch. This detects an etcd member that froze or lost power without causing a
+	// connection error. The timeout is short because the view must learn of an expired lease well
+	// within one lease period.
 	watchIdleTimeout = time.Second
 	// progressInterval is the time between repeated requests for a progress notification. The
 	// request must be repeated because etcd ignores it while the watch is behind.
@@ -53,9 +53,10 @@ type View struct {
 	store           *Store
 	log             *slog.Logger
 	baseIdleTimeout time.Duration
-	// source is nil for a view that always holds the full catalog.
+	// source configures where the view gets the catalog. It is nil for a view that always holds the
+	// full catalog.
 	source *Source
-	// progressRequests makes Run request a progress notification.
+	// progressRequests signals Run to ask etcd for a watch progress notification.
 	progressRequests chan struct{}
 	// lastError is the last error that Run logged, or "" while the view is healthy.
 	lastError string
@@ -81,9 +82,10 @@ type View struct {
 	// subscribers tracks the followers that Serve sends updates to.
 	subscribers subscriberIndex
 	roster      roster
-	// updateSlots is a semaphore that limits how many catalog updates for other servers are
-	// computed concurrently. A server's initial update is the most expensive and must acquire
-	// initialSlots first, so that ordinary updates wait behind only a few initial ones.
+	// updateSlots is a semaphore that limits how many catalog updates for followers are computed
+	// concurrently. A follower's initial update is the most expensive kind, and must first acquire
+	// a second semaphore, initialSlots. Ordinary updates therefore never queue behind more than a
+	// few initial updates.
 	updateSlots, initialSlots chan struct{}
 	// wanted is the highest revision that a caller is waiting for. The "volumes" field counts the
 	// unreleased Include calls for each volume, and the "whole" field counts the unreleased
@@ -132,9 +134,9 @@ func (v *View) ChangedAmong(kinds ...string) <-chan struct{} {
 }
 
 // VolumeChanged is like Changed, but the channel is closed only when the given volume's record or
-// any lease changes, which is all that the volume's primary depends on. This avoids needless
-// wakeups on a server that is the primary of hundreds of volumes, whose records change whenever
-// their generation advances.
+// any lease changes. The volume's primary depends on nothing else. The filter matters because a
+// volume's record changes whenever its generation advances, and one server can be the primary of
+// hundreds of volumes.
 func (v *View) VolumeChanged(id string) <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -213,7 +215,7 @@ func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 	}
 }
 
-// requestProgress makes Run request a progress notification.
+// requestProgress signals Run to ask for a watch progress notification.
 func (v *View) requestProgress(revision int64) {
 	v.mu.Lock()
 	v.wanted = max(v.wanted, revision)
@@ -305,8 +307,8 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 	ctx = metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), "argon-watch", "view")
 	// Watch blocks until etcd responds, however long that takes.
 	late := time.AfterFunc(v.idleTimeout(), cancel)
-	// Start the watch at the last known revision, not the one after it. If nothing has been written
-	// since, a watch for the next revision would get no progress notifications.
+	// Start the watch at the last known revision, not at the next revision. The next revision may
+	// not exist yet, and etcd sends no progress notifications to a watch that starts in the future.
 	watch := v.store.etcd.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
 	if !late.Stop() {
 		// An unresponsive etcd is no reason to reload the catalog, which would slow the recovery from
@@ -370,9 +372,10 @@ func (v *View) markHealthy() {
 // reloaded.
 const maxResumeAttempts = 2
 
-// resumeAttemptsAfter returns the new value of resumeAttempts after a response has ended the watch.
-// If the voter is merely stopping or has no leader, etcd's history is intact and the watch can
-// resume on the next voter. Any other cause forces a reload.
+// resumeAttemptsAfter returns the new value of resumeAttempts after etcd has ended the watch with
+// response res. If the voter is merely stopping or has no leader, etcd's history is intact. The
+// result is then 0, so that the watch resumes on the next voter. For any other cause the result is
+// maxResumeAttempts, which forces a reload of the catalog.
 func resumeAttemptsAfter(res clientv3.WatchResponse) int {
 	if res.Err() != nil && res.CompactRevision == 0 {
 		return 0
@@ -467,8 +470,8 @@ func (v *View) load(ctx context.Context, timeout time.Duration) (*State, error) 
 	return st, nil
 }
 
-// publish makes st the current state. It rejects an older state, which must come from a different
-// etcd or from a restored copy.
+// publish makes st the current state. It rejects st if st is older than the current state. An older
+// state can only come from a different etcd cluster or from a restored backup.
 func (v *View) publish(st *State, changes Changes) error {
 	if !changes.None() {
 		v.lag.wait()

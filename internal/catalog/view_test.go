@@ -91,7 +91,8 @@ func sameRecords[T interface {
 	}
 }
 
-// After any sequence of changes, partitions and compactions, the view matches List.
+// After any sequence of changes, network partitions and etcd compactions, the view holds the same
+// records that Table.List returns.
 func TestViewEqualsCatalog(t *testing.T) {
 	etcd, cli := catalogtest.StartEtcd(t)
 	s := create(t, cli)

@@ -48,11 +48,12 @@ type fakeAPI struct {
 	imported []byte
 	// states lists the successive states that GetMachine returns. The last one repeats.
 	states []argonv1.MachineState
-	// busy is the number of remaining responses that report an operation in progress on the volume.
+	// busy is the number of further responses in which the fake reports that an operation on the
+	// volume is in progress.
 	busy int
 	// asked records the calls about snapshots, resizing and scrubbing.
 	asked []string
-	// more lists servers in addition to the one being queried.
+	// more holds the cluster's other servers, besides the server that answers the requests.
 	more []*argonv1.ServerView
 }
 
@@ -550,7 +551,8 @@ func TestCompletion(t *testing.T) {
 	} {
 		args := strings.Split(command, " ")
 		var out, errs bytes.Buffer
-		// --dir follows the hidden command, as it does when a shell invokes completion.
+		// Insert --dir after the name of the hidden completion command, as a shell does when it
+		// invokes completion.
 		args = append([]string{args[0], "--dir", dir}, args[1:]...)
 		if code := Main(args, "test", strings.NewReader(""), &out, &errs); code != 0 || !strings.Contains(out.String(), want) {
 			t.Errorf("%s: %d: %s%s", command, code, out.String(), errs.String())

@@ -13,7 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// describeLists summarizes the parts of an app that list flags change.
+// describeLists summarizes the list-valued settings of an app, which the flags of `app update`
+// edit.
 func describeLists(st *catalog.State, s *argonv1.AppSpec) map[string]string {
 	d := map[string]string{
 		"ports": workload.FormatPorts(s.GetTemplate().GetPorts()), "labels": output.Labels(s.GetServerLabels()),
@@ -35,7 +36,8 @@ func describeLists(st *catalog.State, s *argonv1.AppSpec) map[string]string {
 	return d
 }
 
-// Each flag of `app update` changes one entry, and nothing else.
+// Each list-editing flag of `app update` changes one list entry and leaves the rest of the app
+// unchanged.
 func TestAppUpdateLists(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

@@ -68,8 +68,8 @@ func manifest(text string) []*argonv1.ManifestFile {
 }
 
 // TestApplyConverges applies sequences of documents that change list fields, and checks the
-// resulting records. It complements TestApplyIsIdempotent, which changes only one field at a time
-// and so misses these cases.
+// resulting records. TestApplyIsIdempotent misses these cases, because that test changes only one
+// field at a time.
 func TestApplyConverges(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

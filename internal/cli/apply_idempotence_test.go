@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
-// baseDocuments lists valid documents for each kind. Each field is tested in the first document
-// that accepts it.
+// baseDocuments lists valid YAML documents for each resource kind. To test a field, the test sets
+// it in each document in turn, and uses the first document that is accepted.
 var baseDocuments = map[string][]string{
 	"network": {
 		`spec: {overlay: {}}`,
@@ -41,8 +41,8 @@ var baseDocuments = map[string][]string{
 	"floating-ip": {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
 }
 
-// minimalMessages holds the required fields of each message type, for use when a base document does
-// not contain that message.
+// minimalMessages holds the required fields of each protobuf message type. The test adds these
+// fields when it sets a field in a message that the YAML document does not contain yet.
 var minimalMessages = map[protoreflect.Name]string{
 	"FloatingIPPort":   `{port: 80}`,
 	"BgpPeer":          `{address: 192.0.2.1, as: 64512, ownAs: 64513}`,
@@ -53,9 +53,9 @@ var minimalMessages = map[protoreflect.Name]string{
 	"SecretRef":        `{name: key}`,
 }
 
-// fieldSamples holds test values by field. It covers fields that reject the generic sample for
-// their type, and values that the cluster normalises. Each value must be accepted by at least one
-// of baseDocuments.
+// fieldSamples holds extra test values, keyed by field name. A field needs an entry if it rejects
+// the generic test value for its type, or if the cluster normalises its values. Each value must be
+// valid in at least one of baseDocuments.
 var fieldSamples = map[protoreflect.FullName][]string{
 	"FloatingIPSpec.ips":                  {`[192.0.2.9]`, `["2001:DB8:0::7", 192.0.2.9]`},
 	"FloatingIPSpec.network_id":           {`office`},
@@ -168,7 +168,7 @@ func fieldPaths(m protoreflect.MessageDescriptor, parent fieldPath) (paths []fie
 	return paths
 }
 
-// document returns a base document in which the field at path has the value.
+// document returns the YAML document "base" with the field at path set to the given value.
 func (a *applyTester) document(kind, base string, path fieldPath, value string) string {
 	parse := func(text string) (v any) {
 		a.must(yaml.Unmarshal([]byte(text), &v))
@@ -200,9 +200,9 @@ func (a *applyTester) document(kind, base string, path fieldPath, value string) 
 	return string(text)
 }
 
-// applyInTurn applies documents one after the other, and then removes what they have created. If
-// the first document is rejected, it returns the error. Errors from later documents are ignored,
-// because some fields are immutable.
+// applyInTurn applies documents one after the other, and then removes the objects that they
+// created. It returns an error if the first document is rejected. It ignores errors from later
+// documents, because some fields are immutable.
 func (a *applyTester) applyInTurn(documents ...string) error {
 	defer a.reset(a.fixtures)
 	if err := a.applyTwice(documents[0]); err != nil {
@@ -214,9 +214,9 @@ func (a *applyTester) applyInTurn(documents ...string) error {
 	return nil
 }
 
-// testValue finds the first base document that accepts the value for a field. It creates an object
-// with that value, sets the field to zero, and then restores the value. If no base document accepts
-// the value, it returns the reasons.
+// testValue tests one value of one field, using the first document in baseDocuments that is valid
+// with that value. It creates an object with the value, sets the field to zero, and then restores
+// the value. If every document is rejected, it returns the rejection messages.
 func (a *applyTester) testValue(kind string, path fieldPath, value string) (rejections []string) {
 	for _, base := range baseDocuments[kind] {
 		with, without := a.document(kind, base, path, value), a.document(kind, base, path, zeroOf(path[len(path)-1]))
@@ -230,9 +230,10 @@ func (a *applyTester) testValue(kind string, path fieldPath, value string) (reje
 	return rejections
 }
 
-// TestApplyIsIdempotent checks for every field of every kind that a second apply changes nothing,
-// after a creation and after an update. It finds the fields by reflection. If it fails for a new
-// field, teach the descriptor in control/apply about the field, or add a value to fieldSamples.
+// TestApplyIsIdempotent checks that applying a document a second time changes nothing, both after a
+// creation and after an update. It uses reflection to cover every field of every resource kind. If
+// the test fails for a new field, handle that field in the kind's descriptor in control/apply, or
+// add a value to fieldSamples.
 func TestApplyIsIdempotent(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

@@ -26,7 +26,7 @@ import (
 )
 
 // apiServer serves the real API over a real catalog. It runs no workloads and no controller. A stub
-// completes the operations that volume records request.
+// marks pending volume operations as done in the catalog.
 type apiServer struct {
 	rpc.Local // nil: the tests use only the methods below
 
@@ -99,7 +99,8 @@ func startAPIServer(t *testing.T) *apiServer {
 	return s
 }
 
-// addFixtures records three servers that can do everything, images of each format, and secrets.
+// addFixtures adds the test fixtures to the catalog: three servers that can run any workload, an
+// image of each format, and secrets.
 func (s *apiServer) addFixtures() {
 	ctx, store := s.t.Context(), s.parts.Store
 	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name} }
@@ -126,8 +127,8 @@ func (s *apiServer) addFixtures() {
 	}
 }
 
-// completeVolumes carries out the operations that volume records request: creating replicas, taking
-// snapshots and growing volumes.
+// completeVolumes simulates the pending operations on each volume in the catalog: creating
+// replicas, taking snapshots and growing the volume.
 func (s *apiServer) completeVolumes(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := s.parts.View.Changed()
@@ -152,8 +153,8 @@ func (s *apiServer) completeVolumes(ctx context.Context) {
 	}
 }
 
-// reset returns the catalog to the given earlier state by deleting the records that applied
-// documents have created since.
+// reset restores the catalog to the earlier state "keep" by deleting the records that the test has
+// created since then.
 func (s *apiServer) reset(keep *catalog.State) {
 	s.t.Helper()
 	for {

@@ -114,8 +114,8 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 	}
 }
 
-// Every command that prints records accepts -o. The listed exceptions print a human-readable line
-// or something other than a record.
+// Every command that prints records must accept -o. The commands listed as exceptions print only a
+// human-readable line, or data that is not a record.
 func TestRecordsHaveFormats(t *testing.T) {
 	without := strings.Fields(`server server-install client-create client-renew
 		machine-console machine-vnc machine-screenshot machine-export machine-rm
@@ -137,8 +137,9 @@ func testRoot() *cobra.Command {
 	return NewRoot(sess)
 }
 
-// A local flag must not have the same name as a global flag. Such a local flag would capture the
-// value meant for the global flag, wherever it appears on the command line.
+// A command's own flag must not have the same name as a global flag. Otherwise the command's flag
+// would receive the value that was meant for the global flag, regardless of its position on the
+// command line.
 func TestNoFlagHidesAnother(t *testing.T) {
 	root := testRoot()
 	walk(root, func(cmd *cobra.Command) {

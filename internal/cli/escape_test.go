@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 )
 
-// serveHandlers serves procedures at the admin socket of a new data directory.
+// serveHandlers serves the given RPC handlers on the admin socket of a new data directory.
 func serveHandlers(t *testing.T, handlers map[string]http.Handler) (dir string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "argon") // short enough for a socket's path

@@ -77,8 +77,8 @@ var inQuotes = regexp.MustCompile(`"[^"]*"`)
 // commandLine matches an argon command up to the next shell operator or comment.
 var commandLine = regexp.MustCompile(`(?:^|\| |&& |\$\(|do |ssh \S+ )argon ([a-z-][^#&|<>();]*)`)
 
-// check parses the argon commands in one line and returns how many there were. If the "whole"
-// argument is false, the line only mentions the commands, so they may lack arguments.
+// check parses the argon commands in one line of text and returns how many it found. If the "whole"
+// argument is false, the commands are only mentioned in prose, and are allowed to lack arguments.
 func check(t *testing.T, where, line string, whole bool) int {
 	t.Helper()
 	line = strings.TrimSpace(line)

@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// A command with many flags lists them under headings, except for the flags that control the
-// command itself.
+// The help of a command with many flags must group the flags under headings. Flags that only
+// control how the command itself runs are exempt.
 func TestManyFlagsAreGrouped(t *testing.T) {
 	const maxUngrouped = 25
 	general := []string{"output", "no-wait", "timeout", "revision"}

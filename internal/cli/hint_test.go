@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-// Typing a command or flag from another tool prints a suggestion with the argon equivalent. A
-// suggestion never names a command that does not exist.
+// If the user types a command or flag that belongs to another tool, the CLI suggests the argon
+// equivalent. A suggestion never names a command that does not exist.
 func TestHints(t *testing.T) {
 	for typed, want := range map[string]string{
 		"restart web":                  "machine",

@@ -80,8 +80,8 @@ func TestDetachFromIdleConsole(t *testing.T) {
 	}
 }
 
-// The console of a starting machine reports that it is waiting, can be detached in the meantime,
-// and opens once the machine runs.
+// While a machine is starting, the console command reports that it is waiting. The user can detach
+// during that wait. The console opens once the machine runs.
 func TestConsoleOfStartingMachine(t *testing.T) {
 	pending, starting := argonv1.MachineState_MACHINE_STATE_PENDING, argonv1.MachineState_MACHINE_STATE_STARTING
 	for name, tt := range map[string]struct {

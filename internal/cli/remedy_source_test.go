@@ -13,8 +13,8 @@ import (
 	"testing"
 )
 
-// commandsAllowed lists the files outside the CLI whose strings may name a command, because the
-// strings are not errors or warnings of the API.
+// commandsAllowed lists the files outside the CLI whose strings are allowed to mention an argon
+// command. Those strings are not API errors or warnings.
 var commandsAllowed = map[string]string{
 	"agent/metrics/metrics.go":         "help text of a metric",
 	"cluster/etcd/session.go":          "printed by `argon server` when it exits",
@@ -31,7 +31,8 @@ var commandsAllowed = map[string]string{
 	"network/layout/encrypted.go":      "owner mark of a link",
 }
 
-// The API has clients other than the CLI, so server code returns remedies instead of commands.
+// Errors and warnings in server code must not mention CLI commands, because the API has other
+// clients too. The server returns structured suggestions (Remedy messages) instead.
 func TestServerCodeNamesNoCommands(t *testing.T) {
 	words := []string{"help", "%"}
 	for _, cmd := range testRoot().Commands() {

@@ -19,11 +19,13 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 )
 
-// TestRemediesAreValidCommands checks that every command that the CLI suggests to fix an error can
-// be parsed. It covers each RemedyAction with each resource kind that the action applies to.
+// TestRemediesAreValidCommands checks that the commands that the CLI suggests after an error are
+// syntactically valid. It tests each RemedyAction with every resource kind to which the action
+// applies.
 func TestRemediesAreValidCommands(t *testing.T) {
-	// The values are KIND or KIND:ARGUMENT. An action without an entry is tested with a machine.
-	// A trailing "?" marks a phrase that names a command without its arguments.
+	// targets maps each suggested action to the resource kinds to test it with, each written as
+	// KIND or KIND:ARGUMENT. An action without an entry is tested with a machine. A trailing "?"
+	// means that the suggestion names a command but omits its arguments.
 	targets := map[string]string{
 		"LIST":            "app checkpoint client disk floating-ip image machine network profile rule secret server token volume",
 		"LIST_SNAPSHOTS":  "volume machine",
@@ -106,7 +108,8 @@ func TestRemedyDefaults(t *testing.T) {
 	}
 }
 
-// The CLI shows a server's warnings and problems with their commands, wherever a response has them.
+// The CLI appends the suggested commands to each warning or problem from the server, regardless of
+// which response field contains it.
 func TestResponsesHaveRemedies(t *testing.T) {
 	st := opstest.NewState("a", "b")
 	st.Servers.Get("a").Disks = []*argonv1.Disk{{Name: "d1", Problem: record.DiskNotFound}}

@@ -251,8 +251,9 @@ func TestPrune(t *testing.T) {
 	}
 }
 
-// A clone inherits its source's labels, but pruning ignores inherited labels. The clone is pruned
-// only if a user has set the matching label on it.
+// A clone inherits its source's labels, but `argon apply` ignores inherited labels when it selects
+// resources to prune. The clone is pruned only if an operator has set the matching label on the
+// clone itself.
 func TestPruneKeepsClones(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

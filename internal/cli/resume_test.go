@@ -16,9 +16,10 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 )
 
-// reloading returns a handler that simulates a daemon reload. The first call sends the responses in
-// the "before" list and then breaks the stream. The second call fails as unavailable. The third
-// sends the result of the "resume" function, followed by a permanent error that ends the command.
+// reloading returns an RPC handler that simulates a daemon reload. On the first call, the handler
+// sends the responses in the "before" list and then breaks the stream. The second call fails as
+// unavailable. On the third call, the handler sends the result of the "resume" function, and then a
+// permanent error that ends the command.
 func reloading[Req, Res any](before []*Res, resume func(*Req) *Res) http.Handler {
 	var calls atomic.Int32
 	return connect.NewServerStreamHandler("", func(_ context.Context, r *connect.Request[Req], s *connect.ServerStream[Res]) error {

@@ -22,8 +22,9 @@ import (
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
-// diagnose simulates the diagnostics of two servers. The first fails to produce one file, and also
-// returns a path that escapes the server's directory in the bundle. The second is unreachable.
+// diagnose returns simulated diagnostics for two servers. The first server fails to produce one
+// file, and also returns a file path that points outside its own directory in the support bundle.
+// The second server is unreachable.
 func diagnose(_ context.Context, req *argonv1.DiagnoseRequest, s ops.Sender[argonv1.DiagnoseResponse]) error {
 	if req.GetServer() != "" {
 		return ops.Errorf(ops.ReasonUnavailable, "connection refused")

@@ -35,8 +35,8 @@ func devUp(ts *testscript.TestScript, _ bool, _ []string) {
 	ts.Check(ts.Exec("argon", "dev", "up", "--servers", "1", "--dir", dir))
 }
 
-// apiExamples runs the API examples of docs/reference/api-conventions.md against a server: apidoc
-// PAGE.
+// apiExamples is a test script command that runs the API examples in
+// docs/reference/api-conventions.md against a server. Usage: apidoc PAGE.
 func apiExamples(ts *testscript.TestScript, _ bool, args []string) {
 	page, err := os.ReadFile(args[0])
 	ts.Check(err)
@@ -57,8 +57,9 @@ func apiExamples(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// backupExample writes the backup script from docs/how-to/snapshots.md to a file, changed to store
-// backups in ./backup: backupdoc PAGE FILE.
+// backupExample is a test script command that copies the backup script from
+// docs/how-to/snapshots.md to a file. It edits the script to store backups in ./backup. Usage:
+// backupdoc PAGE FILE.
 func backupExample(ts *testscript.TestScript, _ bool, args []string) {
 	page, err := os.ReadFile(args[0])
 	ts.Check(err)

@@ -34,8 +34,8 @@ func versionCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// buildVersion returns the version set by the linker, or else the module version, or else the
-// commit from the build information.
+// buildVersion returns the first of these that is available: the version set by the linker, the
+// module version, or the commit from the build information.
 func buildVersion(linked string) string {
 	info, ok := debug.ReadBuildInfo()
 	if linked != "" || !ok {

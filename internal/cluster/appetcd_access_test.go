@@ -224,8 +224,8 @@ func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The Else branch is never executed, so the value counts against no quota, but the Raft log
-	// still stores it.
+	// The transaction's Else branch is never executed, so its large value does not count against
+	// any quota. The Raft log still stores the value.
 	const size = 1 << 20
 	if _, err := c.Txn(t.Context()).Else(clientv3.OpPut("k", strings.Repeat("x", size))).Commit(); err != nil {
 		t.Fatal(err)

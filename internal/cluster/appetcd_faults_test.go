@@ -28,7 +28,8 @@ func (w *testCluster) startAppServices() []*client.Client {
 	w.t.Helper()
 	parts, err := w.all[0].member.activeSession()
 	if err == nil {
-		// The data of an app without a catalog record would be deleted.
+		// Create the app's catalog record, because the data of an app without a record is
+		// garbage-collected.
 		err = parts.Store.Apps.Create(w.t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
 	}
 	if err != nil {
@@ -58,9 +59,10 @@ func (w *testCluster) startAppServices() []*client.Client {
 	return copies
 }
 
-// killAppEtcdMembers crashes the members of the app etcd in turn, choosing the leader in every
-// second round. Two members are sometimes down at once, because a crash may not have been detected
-// when the next round starts. The members are restarted as after a real crash.
+// killAppEtcdMembers crashes one member of the app etcd per round. In every second round, that
+// member is the raft leader. Crashed members are restarted in the same way as after a real crash. A
+// crash may still be undetected when the next round starts, so two members are sometimes down at
+// once.
 func (w *testCluster) killAppEtcdMembers(rounds int) {
 	for i := range rounds {
 		time.Sleep(700 * time.Millisecond)
@@ -120,8 +122,8 @@ func TestAppEtcdWhileMembersAreKilled(t *testing.T) {
 	all.Wait()
 }
 
-// keysAreLinearizable checks that the history of a key, accessed by an app's instances through the
-// HTTP and etcd APIs, is linearizable.
+// keysAreLinearizable has an app's instances access one key through the HTTP and etcd APIs, and
+// checks that the history of these operations is linearizable.
 func keysAreLinearizable(t *testing.T, copies []*client.Client, killed <-chan struct{}) {
 	var first int64
 	for first == 0 {
@@ -154,8 +156,8 @@ type register interface {
 	write(ctx context.Context, value uint64, expect int64) catalogtest.Output
 }
 
-// swap repeatedly reads the register and updates it with compare-and-swap, and stops when the
-// channel is closed.
+// swap repeatedly reads the shared key r and updates it with compare-and-swap. It stops when the
+// "until" channel is closed.
 func swap(ctx context.Context, h *catalogtest.History, r register, who uint64, until <-chan struct{}) {
 	id := h.Client()
 	for round := uint64(1); !chans.IsClosed(until); round++ {

@@ -22,8 +22,9 @@ import (
 	"github.com/argon-cluster/argon/internal/app/bus"
 )
 
-// openRoute opens a NATS route from one server to another's mesh port with the first server's
-// certificate, as nats-server does. It returns once the route has answered a PING.
+// openRoute opens a NATS route from the server "from" to the NATS mesh port of the server "to". It
+// authenticates with the first server's certificate, as nats-server does. It returns once the peer
+// has answered a PING.
 func openRoute(from, to *testServer) (net.Conn, error) {
 	raw, err := net.Dial("tcp", net.JoinHostPort(to.options.Address, strconv.Itoa(bus.Port)))
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// TestRevocationsSurviveClockSkew checks that a server whose clock is far ahead prunes expired
-// certificates but keeps revocations, because the other servers still consider a revoked
-// certificate unexpired.
+// TestRevocationsSurviveClockSkew runs a server whose clock is far ahead. That server may delete
+// the records of expired certificates, but must keep the records of revoked ones. By the other
+// servers' clocks, the revoked certificates have not expired yet.
 func TestRevocationsSurviveClockSkew(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

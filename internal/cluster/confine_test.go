@@ -68,8 +68,8 @@ func TestConfinedServer(t *testing.T) {
 		}
 	}
 
-	// The server's catalog copies contain no keys, but can still restore the cluster if all voters
-	// are lost.
+	// The copies of the catalog that the confined server keeps contain no keys. They can still be
+	// used to restore the cluster if all voters are lost.
 	if err := b.member.Backups.TakeBackup(t.Context()); err != nil {
 		t.Fatal(err)
 	}

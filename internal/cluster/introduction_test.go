@@ -20,8 +20,8 @@ import (
 )
 
 // TestIntroductionLimitsTheResponse checks that the size of an Introduce response is limited. The
-// leader sends that RPC to every lost server to exchange addresses, and such a server may be
-// compromised.
+// leader sends that RPC to every server that has no lease, in order to exchange addresses. Any of
+// those servers may be compromised.
 func TestIntroductionLimitsTheResponse(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -41,7 +41,8 @@ func TestIntroductionLimitsTheResponse(t *testing.T) {
 	}
 }
 
-// A compromised server must not make the leader send requests to the leader's loopback interface.
+// A compromised server must not be able to use an HTTP redirect to send the leader's requests to
+// the leader's own loopback interface.
 func TestIntroductionFollowsNoRedirects(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -58,8 +59,8 @@ func TestIntroductionFollowsNoRedirects(t *testing.T) {
 }
 
 // TestConfinedServerIsNotEtcdEndpoint checks that a confined server's address is never saved as an
-// etcd endpoint. A voter uses the same certificate on all its ports, so a confined server that
-// could choose an endpoint could redirect catalog requests to another port of a voter.
+// etcd endpoint. Otherwise the confined server could divert catalog requests to a different port of
+// a voter. TLS would not detect that, because a voter uses the same certificate on all its ports.
 func TestConfinedServerIsNotEtcdEndpoint(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -125,9 +126,9 @@ func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 	}
 }
 
-// TestConfinedServerCannotRewriteIdentity checks that a confined server cannot cause changes to a
-// voter's server.json at will. Each change is synced to disk under the member's lock, and is passed
-// on to other servers.
+// TestConfinedServerCannotRewriteIdentity checks that a confined server cannot force a voter to
+// rewrite its server.json. Each rewrite is costly: the voter syncs the file to disk while holding
+// the Member's lock, and passes the change on to other servers.
 func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
 	t.Parallel()
 	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: "voter"}}

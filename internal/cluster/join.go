@@ -43,7 +43,7 @@ func (m *Member) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.J
 	return res, nil
 }
 
-// join requests admission from a member and saves the response.
+// join asks a server that is already in the cluster to admit this server, and saves the response.
 func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address string, tok admission.Token) (*argonv1.JoinResponse, error) {
 	key, request, err := pki.NewRequest()
 	if err != nil {

@@ -69,10 +69,10 @@ func (m *Member) recordedAsConfined(serverID string) bool {
 	return st != nil && record.Confined(st.Servers.Get(serverID))
 }
 
-// learnEndpoint records the endpoint that another server has announced. If byOperator is true, an
-// operator supplied that server's address, and only its certificate decides whether it is confined.
-// The saved record is then ignored, because that server may have been given the vote role while
-// this server was off.
+// learnEndpoint records the endpoint that a peer server has announced. byOperator is true if an
+// operator supplied the peer's address. In that case, only the peer's certificate determines
+// whether the peer is confined. Its saved record is ignored, because the peer may have received the
+// vote role while the local server was off.
 func (m *Member) learnEndpoint(news identity.Endpoint, byOperator bool) error {
 	if len(news.Name) > maxIntroducedName {
 		return fmt.Errorf("server %s has a name of %d bytes (limit %d)", news.ServerID, len(news.Name), maxIntroducedName)

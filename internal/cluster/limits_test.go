@@ -23,8 +23,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
-// dialEtcd returns a connection with this server's certificate to a voter's etcd. Unlike the server's
-// own etcd client, it is never closed because a ping or a probe is answered late.
+// dialEtcd connects to a voter's etcd with this server's certificate. The server's own etcd client
+// closes a connection if a ping or a liveness probe is answered late. This connection is never
+// closed for that reason.
 func (s *testServer) dialEtcd(voter *testServer, port int) *grpc.ClientConn {
 	t := s.w.t
 	t.Helper()

@@ -32,9 +32,9 @@ func (s *testServer) createMachine(name string, n int) (*argonv1.Machine, error)
 	return m, s.member.Store().Machines.Create(s.w.t.Context(), m)
 }
 
-// TestCatalogQuota checks that repeated updates of one record never fill the catalog, that new
-// records are rejected at 90% of the quota while other writes continue, and that deleting records
-// frees space.
+// TestCatalogQuota checks three properties of the catalog's quota. Repeated updates of one record
+// never fill the catalog. At 90% of the quota, new records are rejected but other writes continue.
+// Deleting records frees space.
 func TestCatalogQuota(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -94,7 +94,8 @@ func TestCatalogQuota(t *testing.T) {
 		_, err := s.createMachine("again", 60_000)
 		return err
 	})
-	// The event is written after the space becomes available.
+	// Wait for the "catalog-space-recovered" event, which is written only after the space has
+	// become available.
 	w.until("both events", func() error {
 		list, err := store.Events.List(ctx, 2, catalog.EventFilter{Kind: "catalog"})
 		if err == nil && (len(list) != 2 || list[0].GetReason() != "catalog-full" || list[1].GetReason() != "catalog-space-recovered") {
@@ -104,8 +105,8 @@ func TestCatalogQuota(t *testing.T) {
 	})
 }
 
-// TestFullEtcdRecovers checks that an etcd that has run out of space automatically accepts writes
-// again after the data is deleted.
+// TestFullEtcdRecovers fills etcd until it runs out of space, and then deletes the data. etcd must
+// automatically accept writes again.
 func TestFullEtcdRecovers(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -158,8 +159,9 @@ func TestQuietCatalogRecovers(t *testing.T) {
 	waitForEvent("catalog-space-recovered")
 }
 
-// TestDefragmentation checks that the voters defragment their databases one at a time, the leader
-// last, while the catalog stays available and no lease is lost.
+// TestDefragmentation checks that the voters defragment their etcd databases one at a time, and
+// that the etcd leader goes last. The catalog must stay available throughout, and no server may
+// lose its lease.
 func TestDefragmentation(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

@@ -51,36 +51,38 @@ type Options struct {
 	// Dir is the server's data directory.
 	Dir string
 	// Address is the IP address or host name, without a port, at which other servers reach this
-	// one. If it is empty, a cluster member uses its previous address, and an unconfigured server
-	// uses the address passed to Init or Join. A member whose address has changed announces the new
-	// one to the cluster.
+	// server. It may be empty. A server that belongs to a cluster then uses its previous address,
+	// and any other server uses the address passed to Init or Join. If the address of a cluster
+	// member has changed, the member announces its new address to the cluster.
 	Address string
-	// Ports cannot be changed once the server is part of a cluster. From then on, a zero port means
-	// the port that the server was set up with.
+	// Ports are the server's TCP ports. They cannot be changed once the server is part of a
+	// cluster. For such a server, a port of zero selects the port with which the server was
+	// originally set up.
 	Ports identity.Ports
 	// Capacity and Version are stored in the server's record by Init and Join.
 	Capacity *argonv1.Resources
 	Version  string
 	Log      *slog.Logger
 	// Heartbeat and Election are etcd's heartbeat interval and election timeout. They default to
-	// 100 ms and 500 ms. A failed etcd leader is replaced within one to two election timeouts, and
-	// leases are then extended by one election timeout. Election must be at least five times
-	// Heartbeat.
+	// 100 ms and 500 ms. Election must be at least five times Heartbeat. A failed etcd leader is
+	// replaced within one to two election timeouts. The new leader then extends all leases by one
+	// election timeout.
 	Heartbeat, Election time.Duration
 	// CatalogQuota is the maximum size of the catalog in bytes. It must be the same on all servers,
 	// and defaults to 1 GiB.
 	CatalogQuota int64
-	// Networks reports whether this server can run machine networks, given the address that other
-	// servers use to reach it. If Networks is nil, the server cannot run them.
+	// Networks reports whether this server can provide networks for machines. Its argument is the
+	// address at which other servers reach this server. If Networks is nil, the server cannot
+	// provide networks.
 	Networks func(address string) bool
-	// HostAddresses returns this host's addresses with their subnets. Nil means that they are
-	// unknown.
+	// HostAddresses returns this host's IP addresses with their subnets. If the field is nil, the
+	// addresses are unknown.
 	HostAddresses func() []string
-	// Encryption returns this server's network encryption parameters. Nil means that it does not
-	// support encryption.
+	// Encryption returns this server's network encryption parameters. Nil means that the server
+	// does not support encrypted networks.
 	Encryption func() *argonv1.Encryption
-	// DiskFull reports whether the data directory's file system is full. Nil means that it never
-	// is.
+	// DiskFull reports whether the data directory's file system is full. If the field is nil, the
+	// file system is never considered full.
 	DiskFull func() bool
 	// Now is the wall clock, used for certificates and tokens. It defaults to time.Now.
 	Now func() time.Time
@@ -112,7 +114,7 @@ type Member struct {
 	// servers is the last known number of servers in the cluster.
 	servers atomic.Int64
 
-	// setup is held during Init, Join, Start and Stop.
+	// setup is locked for the duration of Init, Join, Start and Stop.
 	setup sync.Mutex
 
 	mu       sync.Mutex
@@ -224,7 +226,8 @@ func (m *Member) credentials() *pki.Credentials {
 	return m.creds
 }
 
-// checkPorts rejects ports that differ from those known to the other servers.
+// checkPorts returns an error if the given ports differ from the ports with which this server was
+// set up. Other servers know only those original ports.
 func checkPorts(id *identity.Server, ports identity.Ports) error {
 	for _, p := range []struct {
 		flag      string
@@ -366,12 +369,13 @@ func (m *Member) startExistingEtcd(ctx context.Context) error {
 	return m.catalogEtcd.Start(ctx, m.etcdConfig(&id))
 }
 
-// open opens the catalog as soon as there is quorum, and checks that this server is a member. While
-// it waits, it searches for the other servers, whose addresses may have changed.
+// open opens the catalog as soon as there is quorum, and checks that this server still belongs to
+// the cluster. While it waits for quorum, it searches for the other servers, whose addresses may
+// have changed.
 //
-// The news argument is a channel from endpointsChanged. The caller must obtain it before passing
-// the peer addresses to etcd. Each new endpoint is signaled only once, so an endpoint that is
-// learned while etcd starts would otherwise be missed.
+// The "news" argument is a channel from endpointsChanged. The caller must obtain that channel
+// before it passes the peer addresses to etcd. Otherwise open would miss an endpoint that is
+// learned while etcd starts, because each new endpoint is signaled only once.
 func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}) error {
 	seeking, found := context.WithCancel(ctx)
 	var seeker sync.WaitGroup
@@ -415,8 +419,9 @@ func (m *Member) restartLeaderlessEtcd(ctx context.Context) error {
 	return m.startExistingEtcd(ctx)
 }
 
-// Stop closes the catalog and stops etcd. It does not release the lease, because guests may outlive
-// the daemon. All users of Store, Client and the background loops must have stopped first.
+// Stop closes the catalog and stops etcd. It does not release the server's lease, because guests
+// may outlive the daemon. Before calling Stop, the caller must stop the background loops and all
+// code that uses Store or Client.
 func (m *Member) Stop() error {
 	m.setup.Lock()
 	defer m.setup.Unlock()
@@ -441,7 +446,8 @@ func (m *Member) Crash() {
 	}
 }
 
-// activeSession returns the session that exists between Start and Stop, or ErrNotRunning.
+// activeSession returns the running server's state and etcd clients. It returns ErrNotRunning
+// before Start and after Stop.
 func (m *Member) activeSession() (*etcd.Session, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -476,8 +482,8 @@ func (m *Member) NewClient() (*clientv3.Client, error) {
 	return etcd.NewClient(p.Credentials, p.Client.Endpoints(), &m.servers, m.Paths)
 }
 
-// NewClientFor is NewClient for a simulated server. The client presents a new certificate that is
-// issued for that server, so voters treat its requests according to the server's roles.
+// NewClientFor is like NewClient, but the client acts as the simulated server s. It presents a new
+// certificate that is issued for s, so voters authorize its requests according to the roles of s.
 func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3.Client, error) {
 	p, err := m.activeSession()
 	if err != nil {
@@ -510,9 +516,9 @@ func (m *Member) ServerTLS(clients tls.ClientAuthType, protocols ...string) *tls
 	return m.creds.ServerTLS(clients, protocols)
 }
 
-// KeyPin returns the base64 SHA-256 of this server's public key, with which tools that lack the CA
-// can verify the server (RFC 7469, section 2.4). It returns an empty string if the server is
-// unconfigured.
+// KeyPin returns the base64 SHA-256 of this server's public key (RFC 7469, section 2.4). A tool
+// that does not have the cluster's CA certificate can use this value to verify the server. KeyPin
+// returns an empty string if the server is unconfigured.
 func (m *Member) KeyPin() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -567,8 +573,8 @@ func (m *Member) HasCatalogReplica() bool {
 	return id != 0
 }
 
-// KnownServers returns the number of cluster servers that this server knows of. A server that has
-// just joined knows only their etcd endpoints.
+// KnownServers returns how many of the cluster's servers this server knows about. A server that has
+// just joined knows the other servers only by their etcd endpoints, so it counts those endpoints.
 func (m *Member) KnownServers() int {
 	return max(len(m.currentIdentity().Servers), len(m.currentIdentity().Endpoints))
 }
@@ -580,12 +586,12 @@ func (m *Member) Confined() bool {
 	return m.creds != nil && m.creds.Confined()
 }
 
-// Pending returns the limit on unauthenticated connections that all ports of this server share.
+// Pending returns the limiter for unauthenticated connections. All ports of this server share it.
 func (m *Member) Pending() *peerlimit.Pending { return m.confinement.Pending }
 
-// Removed returns a channel that is closed when a voter rejects this server because it was removed
-// from the cluster. It returns nil if the member is not running. membership.Manager.Run also
-// detects removal, but only from a view of the catalog, which a removed server might never obtain.
+// Removed returns a channel that is closed when a voter tells this server that it has been removed
+// from the cluster. Removed returns nil if the member is not running. membership.Manager.Run also
+// detects removal, but it needs a view of the catalog, and a removed server might never obtain one.
 func (m *Member) Removed() <-chan struct{} {
 	if p, err := m.activeSession(); err == nil {
 		return p.Credentials.Removed.Done

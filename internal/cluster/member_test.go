@@ -125,7 +125,7 @@ func TestDirectories(t *testing.T) {
 	if _, err := Open(moved); err == nil || !strings.Contains(err.Error(), "--peer-port 7442") {
 		t.Errorf("open with a new port: %v", err)
 	}
-	// A catalog with a newer schema is not opened.
+	// A server must refuse to open a catalog that has a newer schema version.
 	a.open()
 	a.up()
 	key := "/argon/schema"
@@ -228,8 +228,8 @@ func TestStopWithoutAQuorum(t *testing.T) {
 	}
 }
 
-// TestHalfJoinedEtcd checks that a server that was killed just before its etcd joined does not
-// bootstrap a cluster of its own.
+// TestHalfJoinedEtcd kills a server just before its etcd member joins the etcd cluster. After a
+// restart, that member must not bootstrap a separate cluster.
 func TestHalfJoinedEtcd(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -248,8 +248,9 @@ func TestHalfJoinedEtcd(t *testing.T) {
 	w.waitVoters(a, a, b, c)
 }
 
-// TestVoterKeepsItsData checks that a voter keeps its data when its etcd stops and cannot be
-// restarted immediately. A member that forgot its Raft votes could vote twice in one term.
+// TestVoterKeepsItsData checks that a voter keeps its etcd data if etcd stops and cannot be
+// restarted immediately. An etcd member that lost its data would forget its Raft votes, and could
+// vote twice in one term.
 func TestVoterKeepsItsData(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -410,7 +411,8 @@ func TestClientCertificate(t *testing.T) {
 	if seen.Kind != pki.KindClient || seen.ID != "alice" {
 		t.Errorf("peer identity = %+v", seen)
 	}
-	// etcd does not accept an administrator's certificate as a server's.
+	// etcd must reject a client that presents an administrator's certificate in place of a server
+	// certificate.
 	bundle, creds := *a.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
 	bundle.Certificate = own
 	creds.Current.Store(&bundle)
@@ -426,8 +428,8 @@ func TestClientCertificate(t *testing.T) {
 	}
 }
 
-// TestLease checks that the local deadline never exceeds the granted lease, and that a lost lease
-// is replaced.
+// TestLease checks that the lease deadline that a server computes is never later than the lease's
+// expiry in etcd. It also checks that a lost lease is replaced.
 func TestLease(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -468,9 +470,9 @@ func TestLease(t *testing.T) {
 	})
 }
 
-// TestHoldLease checks that a planned daemon restart extends the lease. After the restart, the
-// supervisor must be notified of the normal, shorter lease before that lease replaces the extended
-// one. Wall clock steps must have no effect.
+// TestHoldLease checks that a planned daemon restart extends the server's lease. After the restart,
+// a normal, shorter lease replaces the extended one. The supervisor must be told the new deadline
+// before that happens. Jumps in the wall clock must have no effect.
 func TestHoldLease(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

@@ -52,8 +52,9 @@ func (w *testCluster) waitForAddresses(asked *testServer, servers ...*testServer
 	})
 }
 
-// TestServersMove restarts servers at new addresses one at a time, including a voter, a non-voter
-// and the first server. Each announces its address, and servers that were down at the time find it.
+// TestServersMove restarts servers at new addresses, one at a time. It moves a voter, a non-voter
+// and the cluster's first server. Each moved server must announce its new address, and servers that
+// were down during the move must find it later.
 func TestServersMove(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -147,8 +148,9 @@ func TestAllServersMove(t *testing.T) {
 	}
 }
 
-// TestOnlyVoterMoves checks that the only voter announces its new address to servers that cannot
-// find it. Then both servers move, and one is given the other's address.
+// TestOnlyVoterMoves changes the address of a cluster's only voter, which must then announce its
+// new address to the other server. Next, both servers change their addresses, and only one of them
+// is told the other's new address.
 func TestOnlyVoterMoves(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -162,8 +164,8 @@ func TestOnlyVoterMoves(t *testing.T) {
 	w.waitForRestart(b, a)
 }
 
-// checkPeerURLs returns an error unless the server's own etcd member has the expected peer URLs.
-// The at argument maps each member ID to its expected URL.
+// checkPeerURLs returns an error unless the server's own etcd member knows the expected peer URLs.
+// The "at" argument maps each member ID to its expected URL.
 func (s *testServer) checkPeerURLs(at map[uint64]string) (err error) {
 	s.member.catalogEtcd.Inspect(func(e *etcd.Server) {
 		if e == nil {

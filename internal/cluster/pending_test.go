@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
-// startMesh starts the server's nats-server, by connecting a client.
+// startMesh starts the server's nats-server. It does so by connecting a client.
 func (s *testServer) startMesh() {
 	t := s.w.t
 	mesh := bus.NewMesh(bus.MeshOptions{

@@ -22,8 +22,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// These are the replica IDs of a mirroredVolume. The stale replica leaves the in-sync set after the
-// backup, and misses a write.
+// These constants identify the replicas of the test volume. staleReplica leaves the in-sync set
+// after the catalog backup is taken, and therefore misses a write.
 const staleReplica, currentReplica, noReplica uint32 = 1, 2, 0
 
 // mirroredVolume is a volume with two real replicas, whose record is in a test server's catalog. It
@@ -154,9 +154,9 @@ func (m *mirroredVolume) promote(id uint32) {
 	})))
 }
 
-// TestRestoreWithStaleInSyncSet restores a backup that was taken before a replica left the in-sync
-// set, so the restored set is stale. Whichever replica becomes the resync source, the other must
-// end up equal to it.
+// TestRestoreWithStaleInSyncSet restores a catalog backup that was taken before a replica left the
+// in-sync set. The restored catalog therefore wrongly lists that replica as in sync. The two
+// replicas must end up identical, regardless of which one becomes the resync source.
 func TestRestoreWithStaleInSyncSet(t *testing.T) {
 	t.Parallel()
 	written, lost := bytes.Repeat([]byte{1}, layer.RegionSize), make([]byte, layer.RegionSize)
@@ -172,8 +172,8 @@ func TestRestoreWithStaleInSyncSet(t *testing.T) {
 		for _, tt := range []testCase{
 			{"current-first", staleReplica, noReplica, written},
 			{"current-promoted", noReplica, currentReplica, written},
-			// These cases lose the write. That limitation is described under "Restoring an older
-			// catalog" in docs/internals/replication.md.
+			// In these cases, the write that the stale replica missed is lost. That limitation is
+			// described under "Restoring an older catalog" in docs/internals/replication.md.
 			{"stale-first", currentReplica, noReplica, lost},
 			{"both-reachable", noReplica, noReplica, lost},
 		} {

@@ -8,8 +8,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
-// TestRecoverWithSecrets checks that a recovered cluster keeps its secret encryption key if the
-// server has it. Otherwise the key ID is cleared, so that a new key is generated.
+// TestRecoverWithSecrets checks that a recovered cluster keeps the key that encrypts its secrets,
+// if the recovering server has that key. Otherwise the key ID is cleared, so that a new key is
+// generated.
 func TestRecoverWithSecrets(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

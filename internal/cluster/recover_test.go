@@ -108,9 +108,9 @@ func TestRecoverReleasesUnfencedWorkloads(t *testing.T) {
 	}
 }
 
-// TestRecoverFromOwnEtcd loses two of three voters and recovers the third from its own data. The
-// other two are rejected when they return, although they form a quorum of the old cluster, until
-// they rejoin.
+// TestRecoverFromOwnEtcd stops two of three voters and recovers the cluster from the third voter's
+// etcd data. The two stopped voters then return, and together form a quorum of the old cluster.
+// They must still be rejected until they rejoin.
 func TestRecoverFromOwnEtcd(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -194,8 +194,8 @@ func (s *testServer) untilSuperseded() error {
 	return s.member.WatchSuccession(ctx)
 }
 
-// TestRecoverFromCopy recovers a server that never voted from its automatic backups, the newest of
-// which is damaged.
+// TestRecoverFromCopy recovers the cluster from the automatic backups on a server that was never a
+// voter. The newest of those backups is damaged.
 func TestRecoverFromCopy(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

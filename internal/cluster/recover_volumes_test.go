@@ -15,9 +15,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// TestRestoreOfAttachedVolumeKeepsChecksumsValid restores the same backup twice and checks that
-// verified reads still succeed. A primary advances the generation without starting a new epoch, so
-// a restored catalog cannot know that the replicas have regions stamped with newer generations.
+// TestRestoreOfAttachedVolumeKeepsChecksumsValid restores the same catalog backup twice, and checks
+// that checksum-verified reads of a volume still succeed. After a backup, a primary can advance the
+// volume's generation without starting a new epoch. The restored catalog then cannot tell that the
+// replicas hold regions from newer generations.
 func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 	t.Parallel()
 	const size = layer.RegionSize

@@ -60,7 +60,8 @@ func TestRemovedServer(t *testing.T) {
 		t.Error("Removed is not closed, so a daemon waiting for its view would not notice")
 	}
 
-	// A voter that has just started and has no view yet must reject it too.
+	// The removed server must also be rejected by a voter that has just started and has no view
+	// yet.
 	a.down()
 	a.open()
 	if err := a.member.Start(ctx); err != nil {
@@ -77,7 +78,8 @@ func TestRemovedServer(t *testing.T) {
 	}
 }
 
-// A server whose certificate was revoked is refused while it still has a record, so its lease expires.
+// A server whose certificate was revoked is refused even though its catalog record still exists.
+// Its lease therefore expires.
 func TestRevokedServer(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// age stops all servers and replaces their certificates with ones that have the given time left
-// until expiry.
+// age stops all servers and gives each of them a new certificate that expires after the given
+// duration.
 func (w *testCluster) age(left time.Duration) {
 	w.t.Helper()
 	certificates := map[*testServer][]byte{}
@@ -83,7 +83,8 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	w.age(pki.CertificateLifetime / 4)
-	// These configurations predate the renewal, like those of existing connections.
+	// Create these TLS configurations before the certificates are renewed, as is the case for
+	// existing connections.
 	server, client := a.member.ServerTLS(tls.RequireAndVerifyClientCert), b.member.ClientTLS(a.member.ID())
 	a.up()
 	b.up()
@@ -139,7 +140,8 @@ func TestRestartWithExpiredCertificates(t *testing.T) {
 	}
 }
 
-// Renewal is refused for a removed server, and for a caller that has a certificate without its key.
+// Certificate renewal is refused for a removed server. It is also refused for a caller that
+// presents a certificate but does not have its private key.
 func TestRenewalIsRefused(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

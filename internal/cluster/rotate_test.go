@@ -55,8 +55,9 @@ func (w *testCluster) waitRotationBlockedBy(asked *testServer, what string) {
 	})
 }
 
-// The CA is rotated while all servers keep working. First all servers trust both CAs, then clients
-// get new certificates, then servers do, and finally the old CA is dropped.
+// All servers keep working during a CA rotation. First, all servers trust both the old and the new
+// CA. Next, clients get new certificates. Then servers get new certificates. Finally, the old CA is
+// dropped.
 func TestCARotation(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
@@ -111,7 +112,7 @@ func TestCARotation(t *testing.T) {
 	if _, err := a.member.Store().GetSecret(t.Context(), pki.CAKeySecret); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("old CA key: %v, want ErrNotFound", err)
 	}
-	// A certificate from the old CA is rejected, also by etcd.
+	// A certificate from the old CA must now be rejected everywhere, including by etcd.
 	bundle, stranger := *d.member.creds.Bundle(), &pki.Credentials{Superseded: pki.NewSignal()}
 	bundle.Certificate = old
 	stranger.Current.Store(&bundle)

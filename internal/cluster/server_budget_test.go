@@ -31,8 +31,8 @@ func createWatch(stream etcdserverpb.Watch_WatchClient, r *etcdserverpb.WatchCre
 	return err
 }
 
-// accepted calls try until it fails, at most limit+1 times. It returns the number of successful
-// calls and the error that ended them.
+// accepted calls the "try" function until it fails, at most limit+1 times. It returns the number of
+// successful calls and the error from the failed call.
 func accepted(limit int, try func() error) (n int, err error) {
 	for ; n <= limit; n++ {
 		if err = try(); err != nil {
@@ -42,9 +42,9 @@ func accepted(limit int, try func() error) (n int, err error) {
 	return n, err
 }
 
-// TestVoterLimitsWatchesAndLeasesOfConfinedServer checks that a voter enforces the watch and lease
-// limits on a compromised confined server, which bypasses its own per-container limits and calls
-// the voter directly.
+// TestVoterLimitsWatchesAndLeasesOfConfinedServer simulates a compromised confined server that
+// ignores its per-container limits and calls a voter directly. The voter must still limit that
+// server's watches and leases.
 func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	t.Parallel()
 	const maxLeases, budgets = 3, 2 // one instance, and the spare budget

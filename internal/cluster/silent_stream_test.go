@@ -34,8 +34,9 @@ func (v silentVoter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // TestSilentStreamEndsBeforeALease checks that a voter reconnects to the etcd leader within one
-// lease period after a network outage. Otherwise the failure of another server would cause a loss
-// of quorum, and the next leader would reset the failed server's lease to its full TTL.
+// lease period after a network outage. While the voter is disconnected, the failure of another
+// server would cause a loss of quorum. The next etcd leader would then reset the failed server's
+// lease to its full TTL.
 func TestSilentStreamEndsBeforeALease(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

@@ -30,8 +30,8 @@ import (
 
 func TestMain(m *testing.M) {
 	memory.Use()
-	// etcd never closes the HTTP clients that it uses for its peers, so both ends of an idle
-	// connection may outlive it.
+	// etcd never closes the HTTP clients that it uses for its peers. The goroutines at both ends of
+	// an idle connection may therefore keep running after etcd has stopped.
 	var options []goleak.Option
 	for _, f := range []string{
 		"net/http.(*persistConn).readLoop", "net/http.(*persistConn).writeLoop",
@@ -55,12 +55,14 @@ type testCluster struct {
 func newTestCluster(t *testing.T) *testCluster {
 	t.Helper()
 	w := &testCluster{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256))}
-	// Call TempDir before registering our cleanup. Cleanups run in reverse order, and the first
-	// TempDir call registers the one that removes the directories. If that ran while etcd was still
-	// using them, etcd would exit the process.
+	// Call TempDir before registering this test cluster's cleanup, because cleanups run in reverse
+	// order. The first TempDir call registers the cleanup that removes the directories, and that
+	// cleanup must run last. etcd exits the process if its directory is removed while it is
+	// running.
 	t.TempDir()
 	t.Cleanup(func() {
-		// Stop all servers concurrently, or the last ones would wait for a quorum.
+		// Stop all servers concurrently. If they stopped one at a time, the last servers would
+		// block waiting for quorum.
 		var wg sync.WaitGroup
 		for _, s := range w.all {
 			wg.Go(s.down)
@@ -80,7 +82,7 @@ type testServer struct {
 	cancel context.CancelFunc
 	loops  sync.WaitGroup
 	view   *catalog.View
-	// served publishes view to the API handlers.
+	// served holds the server's catalog view, for use by the API handlers.
 	served atomic.Pointer[catalog.View]
 
 	// clockSkew is the offset of the server's wall clock, in nanoseconds.
@@ -120,14 +122,16 @@ func (s *testServer) open() {
 	s.member = m
 }
 
-// up starts the server's API, its member and the loops that the daemon would run.
+// up starts the server's API, its cluster.Member, and the background loops that the daemon would
+// run.
 func (s *testServer) up() {
 	s.w.t.Helper()
 	s.serve()
 	s.join()
 }
 
-// serve starts the API, which other servers can reach before the member has found its cluster.
+// serve starts the server's API. Other servers can reach the API even before this server has
+// connected to its cluster.
 func (s *testServer) serve() {
 	s.w.t.Helper()
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -142,7 +146,7 @@ func (s *testServer) serve() {
 	s.loops.Go(func() { <-s.ctx.Done(); _ = api.Close() })
 }
 
-// join starts the member and its loops.
+// join starts the server's cluster.Member and its background loops.
 func (s *testServer) join() {
 	s.w.t.Helper()
 	ctx, cancel := context.WithTimeout(s.ctx, timeout)
@@ -187,7 +191,7 @@ func (s *testServer) renewed(until time.Duration) {
 	s.leases = append(s.leases, until)
 }
 
-// admissionService is the part of the API that joining needs.
+// admissionService implements the API methods that a server calls to join the cluster.
 type admissionService struct {
 	argonv1connect.UnimplementedClusterServiceHandler
 	member *Member
@@ -241,7 +245,7 @@ func (s *testServer) follow(ctx context.Context, at *argonv1.Server) catalog.Str
 	return argonv1connect.NewCatalogServiceClient(api, "https://"+identity.EndpointOf(at).APIAddress()).FollowCatalog(ctx)
 }
 
-// catalogService is the server side of follow.
+// catalogService serves the catalog stream that testServer.follow opens.
 type catalogService struct{ server *testServer }
 
 func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
@@ -346,8 +350,8 @@ func (w *testCluster) until(what string, f func() error) {
 	w.t.Fatalf("%s: %v", what, err)
 }
 
-// waitVoters waits until exactly these servers are voters, both in the records and in their running
-// etcd members.
+// waitVoters waits until exactly the given servers are voters, according to both the catalog
+// records and the running etcd members.
 func (w *testCluster) waitVoters(asked *testServer, servers ...*testServer) {
 	w.t.Helper()
 	w.until("the voters", func() error {

@@ -134,9 +134,9 @@ func callUntil[Req, Res any](t *testing.T, call func(context.Context, *connect.R
 
 func anyResponse[M any](*M) bool { return true }
 
-// TestServerWithPartialCatalog uses four servers, three of which vote. The fourth holds only the
-// records that concern it but still answers every call. It runs a machine, which restarts elsewhere
-// when the server is lost.
+// TestServerWithPartialCatalog uses four servers, three of which vote. The fourth server has only a
+// partial view of the catalog, but must still answer every call. It also runs a machine, which must
+// restart elsewhere when the fourth server is lost.
 func TestServerWithPartialCatalog(t *testing.T) {
 	c, first := startCluster(t, 0)
 	c.join()
@@ -164,7 +164,8 @@ func TestServerWithPartialCatalog(t *testing.T) {
 	for i := range 6 {
 		callUntil(t, last.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: fmt.Sprint("v", i), SizeBytes: 1 << 20, Replicas: 1}, anyResponse)
 	}
-	// own asks server s which volumes concern the fourth server, and returns their names.
+	// own queries server s and returns the names of the volumes that are relevant to the fourth
+	// server.
 	own := func(s *realServer) (names []string) {
 		all := callUntil(t, s.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, anyResponse).GetVolumes()
 		for _, v := range all {
@@ -180,10 +181,11 @@ func TestServerWithPartialCatalog(t *testing.T) {
 		}
 		return names
 	}
-	// The fourth server normally holds only the records that concern it, but can temporarily hold
-	// the whole catalog: while it serves an RPC that needs all records, and for a minute or two if
-	// the voters were too busy to send it updates. The controller may move a replica during this
-	// wait, so the expected list is reread on each iteration.
+	// The fourth server normally has a partial view, but it can temporarily hold the whole catalog.
+	// That happens while it serves an RPC that needs all records. It also happens for a minute or
+	// two if the voters were too busy to send updates. The loop below waits for that period to end.
+	// It rereads the expected volumes on each iteration, because the controller may move a replica
+	// meanwhile.
 	deadline := time.Now().Add(4 * time.Minute)
 	for got, want := volumesKnown(t, last), own(last); !slices.Equal(got, want); got, want = volumesKnown(t, last), own(first) {
 		if time.Now().After(deadline) {

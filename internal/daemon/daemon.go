@@ -54,7 +54,8 @@ type Options struct {
 	// StartLimit is the maximum number of machines starting concurrently. Zero means unlimited.
 	StartLimit int
 	// Containment describes the mechanisms that kill guests and limit their resources. Confinement
-	// describes the Unix users that guests run as. Both are reported in the server's record.
+	// describes the Unix users that guests run as. Both descriptions are published in the server's
+	// catalog record.
 	Containment, Confinement string
 	// NoOutboundReason explains why guests have no outbound network access. It is empty if they
 	// have access.
@@ -166,11 +167,11 @@ type server struct {
 	ballast   *host.Ballast
 	metrics   *metrics.Server
 	nics      *hostnic.NICs
-	// enrollment holds the listeners and the server's address. Use this address rather than
-	// Options.Address, which is empty if Init or Join chose the address.
+	// enrollment holds the listeners and the server's address. Read the address from here rather
+	// than from Options.Address. Options.Address is empty if Init or Join chose the address.
 	enrollment *enrollment.Enrollment
-	// ready is closed once the member components are available, and stopped once they have stopped
-	// or failed to start.
+	// The ready channel is closed once the components of a cluster member (memberParts) are
+	// available. The stopped channel is closed once they have stopped or failed to start.
 	ready, stopped chan struct{}
 
 	mu    sync.Mutex

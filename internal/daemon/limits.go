@@ -13,8 +13,8 @@ import (
 // These limits apply to each confined server that connects to this server's ports
 // (docs/decisions/0066).
 const (
-	// maxAPIConnections is high enough for a burst of requests from a server that has no connection
-	// yet, because each of those requests dials its own connection.
+	// maxAPIConnections is high enough for a burst of requests from one server. If that server has
+	// no open connection yet, each request in the burst dials its own connection.
 	maxAPIConnections = 1024
 	maxAPIRequests    = 4096
 	maxAPIBytes       = 256 << 20

@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
-// runMember runs the components of a cluster member. They stop in dependency order: the agent stops
-// first, and then the components that the agent needs in order to detach volumes from local and
+// runMember runs the components of a cluster member, and stops them in dependency order. The agent
+// stops first, because it needs the other components in order to detach volumes from local and
 // remote replicas.
 func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	background := context.WithoutCancel(ctx)
@@ -86,9 +86,10 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 	}
 }
 
-// limitLease returns a callback that undoes the lease extension made for a daemon restart. It
-// shortens two deadlines to the end of a normal-length lease: how long the supervisor lets guests
-// run, and how long the kernel answers for the guests' IP addresses.
+// limitLease returns a callback that undoes the lease extension made for a daemon restart. The
+// callback moves two deadlines back to the end of a normal-length lease. One is the deadline at
+// which the supervisor kills the guests. The other is the deadline at which the kernel stops
+// answering for the guests' IP addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {
 		m.gate.Limit(until)

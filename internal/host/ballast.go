@@ -20,9 +20,9 @@ import (
 // Volumes and images may not use it.
 const ReservedBytes = 64 << 20
 
-// Ballast is a preallocated file that reserves disk space for the catalog. The file is deleted to
-// free that space when the file system of the server's directory fills up, because etcd terminates
-// the whole process if it cannot write. Ballast is safe for concurrent use.
+// Ballast is a preallocated file that reserves disk space for the catalog. When the file system
+// that holds the server's directory fills up, the file is deleted so that etcd can keep writing.
+// etcd would terminate the whole process if a write failed. Ballast is safe for concurrent use.
 type Ballast struct {
 	dir string
 	log *slog.Logger
@@ -40,18 +40,18 @@ const (
 	ballastBytes   = 48 << 20
 	ballastDivisor = 16
 	// The ballast file is deleted when free space drops below the file's size divided by
-	// releaseDivisor. It is recreated when free space reaches recreateFactor times its size.
-	// Deleting it leaves at most ReservedBytes free, and volumes may not use that reserve, so they
-	// cannot consume the freed space.
+	// releaseDivisor. The file is recreated when free space reaches recreateFactor times its size.
+	// Volumes cannot consume the freed space: at most ReservedBytes are free after the deletion,
+	// and volumes are not allowed to use that reserve.
 	releaseDivisor = 3
 	recreateFactor = 3
 	// ballastTick is the interval between free space checks. Each costs one system call.
 	ballastTick = 250 * time.Millisecond
 )
 
-// OpenBallast creates the ballast file if there is enough free space, and deletes it if the file
-// system is full. If the file is missing, it was either deleted to free space or never fit. The
-// file system therefore counts as full until the file can be created.
+// OpenBallast creates the ballast file if there is enough free space, and deletes the file if the
+// file system is full. A missing file means that space ran out: either the file was deleted to free
+// space, or it never fit. The file system therefore counts as full until the file can be created.
 func OpenBallast(dir string, log *slog.Logger) (*Ballast, error) {
 	b := &Ballast{dir: dir, log: log, changed: make(chan struct{}, 1)}
 	_, total, err := DiskSpace(dir)
@@ -83,8 +83,8 @@ func AvailableSpace(dir string) (free, total uint64, err error) {
 	return free - min(free, ReservedBytes), total, err
 }
 
-// Full reports whether the file system is full, so that the catalog is using the space that the
-// ballast file reserved for it.
+// Full reports whether the file system is full. In that state, the catalog is using the space that
+// the ballast file had reserved.
 func (b *Ballast) Full() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -18,8 +18,8 @@ import (
 // Acceleration is the mechanism that executes a guest's vCPUs.
 type Acceleration string
 
-// These are the acceleration modes. Auto appears only in requests; a probe resolves it to one of
-// the other modes.
+// These are the acceleration modes. Auto appears only in requests. Hypervisor.Probe determines
+// which of the other modes is used instead.
 const (
 	Auto Acceleration = "auto"
 	KVM  Acceleration = "kvm"
@@ -113,8 +113,9 @@ const (
 // Disk is a guest's disk. If the backend that serves the disk stalls, the guest's I/O stalls too,
 // but does not fail.
 type Disk struct {
-	// Slot is the disk's position on the guest's bus, from 0 to MaxDisks-1. A migrated or restored
-	// guest needs the disk in the same slot. The lowest slot boots first.
+	// Slot is the disk's position on the guest's bus, from 0 to MaxDisks-1. After a migration or a
+	// restore, the disk must be in the same slot as before. The guest boots from the disk in the
+	// lowest slot first.
 	Slot int
 	Kind DiskKind
 	// Socket and Export locate an NBD disk.
@@ -152,7 +153,7 @@ const (
 	UserMode NetworkKind = ""
 	// Tap is a TAP device on this server.
 	Tap NetworkKind = "tap"
-	// Veth is one end of a veth pair, which moves into the guest.
+	// Veth is a veth pair, one end of which is moved into the guest's network namespace.
 	Veth NetworkKind = "cable"
 )
 
@@ -173,16 +174,17 @@ type Network struct {
 	Device *os.File
 	// MTU is advertised to the guest. Zero selects the default.
 	MTU int
-	// The following fields apply only to Veth interfaces; with other kinds, the guest requests its
-	// addresses itself. End names the end of the veth pair that moves into the guest's network
-	// namespace. Addresses and Gateways configure that end. Drop deletes the veth pair if no guest
-	// has taken it, and is nil for other kinds.
+	// The following fields apply only to Veth interfaces. With other kinds of interface, the guest
+	// requests its addresses itself. The End field names the veth device that is moved into the
+	// guest's network namespace. Addresses and Gateways are configured on that device. The Drop
+	// function deletes the veth pair if no guest has taken it. Drop is nil for other kinds of
+	// interface.
 	End       string
 	Drop      func()
 	Addresses []netip.Prefix
 	Gateways  []netip.Addr
-	// Resolver is the DNS server, which also resolves the names in Domain. The zero value means
-	// that there is none.
+	// Resolver is the address of the guest's DNS server. That server also resolves the names under
+	// the Domain field. The zero value means that the guest has no DNS server.
 	Resolver netip.Addr
 	Domain   string
 }
@@ -215,7 +217,7 @@ type RunState string
 // Run states that the agent acts on.
 const (
 	Running RunState = "running"
-	// Paused means that the guest is paused for Status.Reason until Resume is called.
+	// Paused means that the guest is paused until Resume is called. Status.Reason gives the cause.
 	Paused RunState = "paused"
 	// ShutDown means that the guest has powered itself off.
 	ShutDown RunState = "shutdown"

@@ -16,9 +16,9 @@ type Limits struct {
 // that run without KVM.
 const TranslationBytes = 128 << 20
 
-// Overhead returns a conservative estimate of the memory in bytes needed to run a guest, beyond the
-// guest's own memory. The server reserves this amount, and kills a guest whose process needs more
-// overhead than that.
+// Overhead returns a conservative estimate of the memory, in bytes, that running a guest needs in
+// addition to the guest's own memory. The server reserves this amount. It kills a guest whose
+// process exceeds the estimate.
 func Overhead(cpus int, memory int64, a Acceleration) int64 {
 	const (
 		process   = 96 << 20

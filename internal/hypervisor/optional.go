@@ -88,12 +88,15 @@ func IncomingSocket(dir string) string { return filepath.Join(dir, "incoming.soc
 // Migrator is a Guest that supports outgoing live migration.
 type Migrator interface {
 	// Send copies the guest's state over conn while the guest keeps running. It returns nil once
-	// the guest is paused and only the final pass over memory remains. The guest owns conn and the
-	// transfer's resources until Finish or StopSending is called. If Send fails or ctx is canceled,
-	// the guest keeps running. The progress callback is called periodically and at least once.
+	// the guest is paused and only the final pass over memory remains. If Send fails or ctx is
+	// canceled, the guest keeps running.
+	//
+	// The Migrator owns conn and the transfer's resources until Finish or StopSending is called.
+	// The progress callback is called periodically, and at least once.
 	Send(ctx context.Context, conn net.Conn, progress func(Transfer)) error
-	// Finish sends the remaining state after Send and returns once the destination has all of it.
-	// The guest then stays paused until Resume. After an error, the guest may have resumed.
+	// Finish sends the state that remains after Send, and returns once the destination has all of
+	// the state. The source guest then stays paused until Resume is called. If Finish fails, the
+	// source guest might already be running again.
 	Finish(ctx context.Context) (Transfer, error)
 	// StopSending cancels a migration started by Send, including one started by an earlier daemon.
 	// When it returns, no transfer is in progress, and the guest resumes unless its state is
@@ -126,14 +129,16 @@ type Saver interface {
 	// PrepareSave does preparatory work that shortens Save, and reports whether the guest can keep
 	// running while its memory is saved.
 	PrepareSave(ctx context.Context) (SaveMode, error)
-	// Save saves the current memory and device state of a paused guest. The live flag may be set
-	// only if PrepareSave allowed it. A live save returns as soon as the guest is running again,
-	// and reading Saved.Memory then blocks until data is available. Any other save returns once
-	// everything is saved, with the guest still paused. After an error the guest may be left
-	// paused, and Resume restarts it.
+	// Save saves the current memory and device state of a paused guest. The caller may request a
+	// live save, during which the guest keeps running, only if PrepareSave allowed it.
+	//
+	// For a live save, Save returns as soon as the guest is running again. Reading Saved.Memory
+	// then blocks until data is available. Otherwise, Save returns once everything is saved, and
+	// the guest stays paused. After an error the guest might still be paused; call Resume to
+	// continue it.
 	Save(ctx context.Context, live bool) (Saved, error)
-	// DropSave releases the resources of a PrepareSave that was not followed by Save. It is a no-op
-	// at any other time.
+	// DropSave releases the resources that PrepareSave acquired, if Save was not called afterwards.
+	// In every other case it does nothing.
 	DropSave(ctx context.Context) error
 }
 
@@ -184,9 +189,9 @@ type Plugger interface {
 type Resizer interface {
 	// Size returns the guest's current size.
 	Size(ctx context.Context) (Size, error)
-	// Resize adds vCPUs, and offers memory to the guest or asks for some back. It waits until the
-	// guest has complied, and returns ErrRefused if ctx is done first; the guest may still comply
-	// later.
+	// Resize adds vCPUs, and asks the guest to accept more memory or to release some. It waits
+	// until the guest has done so. If ctx is done first, it returns ErrRefused, but the guest may
+	// still apply the change later.
 	Resize(ctx context.Context, to Size) error
 }
 
@@ -203,7 +208,7 @@ var ErrRefused = errors.New("guest did not accept the new size")
 // Grower is a Guest that supports online disk growth.
 type Grower interface {
 	// GrowDisk notifies the guest of a disk's new size in bytes. It is a no-op if the disk already
-	// has that size. It returns ErrUnsupported if the guest does not support it.
+	// has that size. It returns ErrUnsupported if the guest does not support online disk growth.
 	GrowDisk(ctx context.Context, d Disk, bytes int64) error
 }
 
@@ -222,8 +227,8 @@ type Limiter interface {
 
 // SecretReloader is a Guest whose secret files can be updated while it runs.
 type SecretReloader interface {
-	// ReloadSecrets rewrites the guest's secret files, and sends it the signal if any of them
-	// changed.
+	// ReloadSecrets rewrites the guest's secret files. If any file changed, it sends the given
+	// signal to the guest.
 	ReloadSecrets(ctx context.Context, signal string) error
 }
 

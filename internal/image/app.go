@@ -138,7 +138,8 @@ func (s *Store) receiveAndPack(ctx context.Context, r Request, w io.Writer, prog
 	return nil
 }
 
-// progressWriter reports the total number of bytes written after each write.
+// progressWriter is a writer that calls a progress callback after each write, with the total number
+// of bytes written so far.
 type progressWriter struct {
 	io.Writer
 	n      int64

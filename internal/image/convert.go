@@ -171,8 +171,8 @@ func (s *Store) run(ctx context.Context, disk operand, args ...string) ([]byte, 
 // defect, so its output can be larger than the file.
 const maxToolOutput = 1 << 20
 
-// limitedBuffer keeps the first maxToolOutput bytes written to it. It needs no lock, because
-// package exec writes from only one goroutine when stdout and stderr are the same writer.
+// limitedBuffer keeps the first maxToolOutput bytes written to it. It needs no lock, because the
+// os/exec package writes from only one goroutine when stdout and stderr are the same writer.
 type limitedBuffer struct{ data []byte }
 
 // Write implements io.Writer.

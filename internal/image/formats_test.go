@@ -257,7 +257,7 @@ func TestOVADiskOrder(t *testing.T) {
 	onlyFiles(t, s)
 }
 
-// patch32 overwrites a little-endian integer in an image's header.
+// patch32 overwrites a 32-bit little-endian integer in a disk image's header.
 func patch32(b []byte, at int, n uint32) []byte {
 	return patch(b, at, binary.LittleEndian.AppendUint32(nil, n)...)
 }
@@ -421,8 +421,8 @@ func TestMalformedImages(t *testing.T) {
 	}
 }
 
-// formatOf returns the format to request when importing b. For the gzip bomb it returns Raw, so
-// that the file passes format detection and reaches the size limit.
+// formatOf returns the format to request when importing b. If b is the test's gzip bomb, formatOf
+// returns Raw, so that the file passes format detection and reaches the size limit.
 func formatOf(b []byte) Format {
 	if len(b) > 60_000 && len(b) < 70_000 && b[0] == 0x1f {
 		return Raw
@@ -459,7 +459,8 @@ func hugeWindowXZ(t *testing.T, b []byte, block int) []byte {
 	return patch(out, at-1, 40)
 }
 
-// The xz scanner follows every block, whichever options the compressor used.
+// The xz scanner parses every block of an xz file, regardless of the options that the compressor
+// used.
 func TestXZScanner(t *testing.T) {
 	disk := rawDisk(4 * mib)
 	for _, args := range [][]string{

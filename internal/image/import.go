@@ -23,8 +23,8 @@ import (
 // Request describes an import. Exactly one of Data and URL must be set.
 type Request struct {
 	Data io.Reader
-	// URL is the address to download. It and any redirects must use https, or http if SHA256 is
-	// set.
+	// URL is the address to download. The URL and any redirects must use https. Plain http is also
+	// allowed if SHA256 is set.
 	URL string
 	// Format is the format after decompression. If empty, it is detected.
 	Format Format
@@ -125,15 +125,16 @@ type Received struct {
 	// unspecified.
 	Hints Hints
 	MACs  []string
-	// Model is the hardware model closest to that of an OVA's machine, or nil. Notes describes the
-	// differences.
+	// Model is the hardware model that best matches the machine described in an OVA, or nil. Notes
+	// describes how Model differs from that machine's original hardware.
 	Model *argonv1.Model
 	Notes []string
 
 	store *Store
 	file  *os.File
 	disks []disk
-	// trusted is set if the user specified the raw format, which skips the partition table check.
+	// trusted is set if the user specified the raw format. The disk's size is then not checked
+	// against its partition table.
 	trusted bool
 }
 
@@ -285,8 +286,8 @@ func (s *Store) openInput(ctx context.Context, r Request, progress func(Progress
 	return in, nil
 }
 
-// check verifies the received data against the announced size and the expected SHA-256 in want. If
-// want is empty, the checksum is not verified.
+// check verifies that the received data has the announced size. It also verifies that the data's
+// SHA-256 digest equals the want argument, unless that argument is empty.
 func (in *incoming) check(want string) error {
 	if in.total > 0 && in.n != in.total {
 		return notImagef("image is truncated: received %d of %d bytes", in.n, in.total)

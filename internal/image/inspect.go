@@ -70,8 +70,9 @@ type notImageError struct{ text string }
 func (e *notImageError) Error() string        { return e.text }
 func (e *notImageError) Is(target error) bool { return target == ErrNotImage }
 
-// detectFormat determines a file's format from its first bytes. want is the format that the user
-// specified, or "". A file without a known signature is treated as raw only if want is Raw.
+// detectFormat determines a file's format from its first bytes. The want argument is the format
+// that the user specified, or "". A file without a known signature is treated as raw only if the
+// user specified Raw.
 func detectFormat(head []byte, want Format) (Format, error) {
 	if _, err := ParseFormat(string(want)); err != nil {
 		return "", err
@@ -180,10 +181,10 @@ func checkSize(n uint64) error {
 	return nil
 }
 
-// checkRaw rejects a raw disk that is shorter than the size that its partition table declares. The
-// check is skipped if trusted is set, which means that the user specified the raw format. This
-// override is needed because the last partition of an intact disk can extend beyond the disk's end
-// if partitions are aligned to cylinders.
+// checkRaw rejects a raw disk that is shorter than its partition table declares. The check is
+// skipped if trusted is set, which means that the user specified the raw format. Users need this
+// override because an intact disk can fail the check: if partitions are aligned to cylinders, the
+// last partition can extend beyond the end of the disk.
 func checkRaw(r io.ReaderAt, size int64, trusted bool) error {
 	if err := checkSize(uint64(size)); err != nil || trusted {
 		return err

@@ -40,7 +40,8 @@ type Hints struct {
 // nothing is extracted and their names are never used as paths.
 type section struct{ off, size int64 }
 
-// readOVA parses an OVA (DMTF DSP0243) and returns its disks in the machine's order.
+// readOVA parses an OVA (DMTF DSP0243) and returns its disks in the order in which they are
+// attached to the machine.
 func readOVA(ctx context.Context, f io.ReaderAt, size int64) (*ovaContents, error) {
 	files, err := readTar(f, size)
 	if err != nil {
@@ -138,9 +139,9 @@ var manifestHashes = map[string]func() hash.Hash{
 	"SHA1": sha1.New, "SHA256": sha256.New, "SHA384": sha512.New384, "SHA512": sha512.New,
 }
 
-// checkManifest verifies the members against manifest lines such as "SHA256(disk.vmdk)= 9f86...".
-// Each member may be listed only once, because hashing a large file for each of thousands of lines
-// would take days.
+// checkManifest verifies the archive's files against manifest lines such as "SHA256(disk.vmdk)=
+// 9f86...". The manifest must not list a file twice. Otherwise, thousands of lines that name the
+// same large file would take days to hash.
 func checkManifest(ctx context.Context, f io.ReaderAt, files map[string]section, name string) error {
 	text, err := readSmall(f, files[name], name)
 	if err != nil {

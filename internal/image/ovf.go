@@ -23,7 +23,8 @@ type ovaContents struct {
 	hints Hints
 	// macs holds the address of each NIC, or "" if it is unspecified.
 	macs []string
-	// model is the closest hardware model, and notes describes the differences.
+	// model is the hardware model that best matches the machine in the OVA. notes describes how
+	// model differs from that machine's original hardware.
 	model *argonv1.Model
 	notes []string
 }
@@ -140,10 +141,10 @@ func ovfMAC(s string) string {
 	return mac
 }
 
-// drives returns the OVF HostResource references of the machine's disks, in the order in which
+// drives returns the OVF HostResource references of the machine's disks in the order in which
 // firmware enumerates them: by controller address, then by address on the controller. Items without
-// an address keep their order in the descriptor. The result named first is the controller of the
-// first disk.
+// an address keep their order in the descriptor. drives also returns the controller of the first
+// disk.
 func drives(items []ovfItem) (hosts []string, first ovfItem) {
 	type place struct {
 		controller, address int

@@ -13,9 +13,9 @@ import (
 
 // This file translates between a machine's hardware model and OVF terms.
 
-// ovfModel returns the machine's hardware model. If Argon exported the OVA, the model is stored in
-// the descriptor and is passed as the own argument. Otherwise ovfModel returns the closest match
-// for the boot disk's controller and the first NIC.
+// ovfModel returns the machine's hardware model. If Argon exported the OVA, the descriptor contains
+// the model, and the caller passes that model as the first argument. Otherwise ovfModel returns the
+// closest match for the boot disk's controller and the first NIC.
 func ovfModel(own string, controller ovfItem, items []ovfItem) (*argonv1.Model, []string) {
 	m := &argonv1.Model{}
 	if (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal([]byte(own), m) == nil && hardware.Check(m) == nil {

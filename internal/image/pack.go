@@ -46,8 +46,9 @@ type packedFile struct {
 	size int64
 }
 
-// Pack exports disks, which must not be written to meanwhile. It returns ErrNoSpace if the result
-// does not fit and ErrNotImage if the format is unsuitable.
+// Pack exports the given disks. The disks must not be written to during the export. Pack returns
+// ErrNoSpace if there is not enough free space for the result, and ErrNotImage if the format is
+// unsuitable.
 func (s *Store) Pack(ctx context.Context, format Format, about Description, disks []Source, progress func(Progress)) (*Packed, error) {
 	var options []string
 	switch {

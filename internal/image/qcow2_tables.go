@@ -109,9 +109,10 @@ func (w *qcow2Walk) checkL2(table []byte, guest uint64) error {
 	return nil
 }
 
-// checkCompressed checks that a compressed cluster lies inside the file. The L2 entry gives the
-// cluster's length only in whole sectors, and a complete file may end within the last of them. In
-// that case the cluster must be decompressed to find out whether it is complete.
+// checkCompressed checks that a compressed cluster lies inside the file. The L2 entry rounds the
+// cluster's length up to whole sectors, so even a complete file can end within the cluster's last
+// sector. If the file ends there, the cluster must be decompressed to find out whether it is
+// complete.
 func (w *qcow2Walk) checkCompressed(entry uint64) error {
 	offsetBits := 62 - (w.clusterBits - 8)
 	offset := entry & (1<<offsetBits - 1)
@@ -120,9 +121,9 @@ func (w *qcow2Walk) checkCompressed(entry uint64) error {
 	if end <= w.fileSize {
 		return nil
 	}
-	// Each compressed cluster that ends in the file's last sector occupies at least one byte of it.
-	// A valid file therefore has no more such clusters than a sector has bytes, which limits how
-	// many must be decompressed.
+	// Each compressed cluster that ends in the file's last sector occupies at least one byte of
+	// that sector. In a valid file, the number of such clusters is therefore at most the sector
+	// size in bytes. This bound limits how many clusters must be decompressed.
 	if w.decompressed++; offset >= w.fileSize || w.decompressed > sector {
 		return w.truncated()
 	}

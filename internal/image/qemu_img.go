@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/sandbox"
 )
 
-// An operand is a disk on qemu-img's command line. It grants a sandbox access to the disk, and
-// returns the argument that names the disk there.
+// An operand represents a disk on qemu-img's command line. Calling the function grants a sandbox
+// access to the disk, and returns the argument that names the disk inside the sandbox.
 type operand func(context.Context, *sandbox.Sandbox) (string, error)
 
 // input returns an operand, in --image-opts syntax, for one disk in the received file. QEMU never
@@ -39,8 +39,8 @@ func outputFile(f *os.File) operand {
 	return func(_ context.Context, box *sandbox.Sandbox) (string, error) { return box.Output(f.Name()) }
 }
 
-// nbdExport returns an operand for an export such as nbd+unix:///name?socket=path. The sandbox
-// cannot open the socket, so it inherits a connection.
+// nbdExport returns a qemu-img operand for an NBD export such as nbd+unix:///name?socket=path. The
+// sandboxed qemu-img cannot open the socket, so it inherits an open connection instead.
 func nbdExport(uri string) operand {
 	return func(ctx context.Context, box *sandbox.Sandbox) (string, error) {
 		u, err := url.Parse(uri)
@@ -64,8 +64,8 @@ func nbdExport(uri string) operand {
 	}
 }
 
-// qemuImg runs qemu-img in a sandbox. It returns what the program printed, except for progress,
-// which goes to onPercent if that is not nil.
+// qemuImg runs qemu-img in a sandbox and returns its output without the progress lines. If
+// onPercent is not nil, qemuImg calls it with each progress percentage.
 func (s *Store) qemuImg(ctx context.Context, args []string, disks []operand, onPercent func(float64)) (output []byte, err error) {
 	box := sandbox.New()
 	defer func() {

@@ -44,7 +44,8 @@ func (w *sparseWriter) Write(p []byte) (int, error) {
 	return done, nil
 }
 
-// finish sets the file's length, which a trailing hole would not extend.
+// finish sets the file's final length. This is needed because a hole at the end of the data does
+// not extend the file.
 func (w *sparseWriter) finish() error { return w.f.Truncate(w.off) }
 
 // WriteSparse copies a raw disk into an empty file, leaving holes for zero blocks.

@@ -198,10 +198,10 @@ type Chunk struct {
 	Data   []byte
 }
 
-// Fetch stores an image of the given size from the chunks that next returns until io.EOF. Ranges
-// that no chunk covers are zero. The image becomes visible only after its SHA-256 digest matches
-// sum (hex). progress is called on the calling goroutine with the phases "receiving" and
-// "checking".
+// Fetch stores an image of the given size. It reads the image's chunks by calling the next function
+// until that returns io.EOF. Ranges that no chunk covers are zero. The image becomes visible only
+// if its SHA-256 digest matches the hex digest in sum. Fetch calls progress on the calling
+// goroutine, with the phases "receiving" and "checking".
 func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, next func() (Chunk, error), progress func(Progress)) error {
 	path, err := s.path(id)
 	if err != nil {

@@ -24,8 +24,9 @@ func mkfs(t *testing.T, script string) []byte {
 	return mustRead(t, filepath.Join(cmd.Dir, "disk"))
 }
 
-// TestTruncatedFiles cuts each format at many lengths. An import must fail, or yield the complete
-// disk if only padding was lost.
+// TestTruncatedFiles truncates a file of each format at many lengths. Importing a truncated file
+// must fail. The exception is a file that lost only padding, which may be imported if it yields the
+// complete disk.
 func TestTruncatedFiles(t *testing.T) {
 	disk := rawDisk(2 * mib)
 	r := rand.New(rand.NewPCG(3, 4))

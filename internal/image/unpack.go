@@ -98,7 +98,8 @@ func openXZ(_ []byte, r io.Reader) (io.Reader, func(), error) {
 	return &checkedXZReader{z, w}, func() {}, errors.Join(err, w.err)
 }
 
-// source wraps the input as supplied. It counts bytes and records the underlying reader's error.
+// source wraps an import's input before any decompression. It counts the bytes read and records the
+// underlying reader's error.
 type source struct {
 	r    io.Reader
 	read func(done int64)

@@ -7,9 +7,10 @@ import (
 	"io"
 )
 
-// CheckVHDX returns ErrNotImage if a VHDX file ends before its metadata or its block allocation
-// table does. QEMU would read a missing table as an empty disk; it checks the data blocks itself.
-// See [MS-VHDX], section 2.2.3, "Region Table".
+// CheckVHDX returns ErrNotImage if a VHDX file is truncated before the end of its metadata or of
+// its block allocation table. QEMU would read a file without the table as an empty disk. The data
+// blocks are not checked here, because QEMU checks them. See [MS-VHDX], section 2.2.3, "Region
+// Table".
 func CheckVHDX(r io.ReaderAt, size int64) error {
 	const tableOffset, tableSize, headerSize, entrySize = 192 << 10, 64 << 10, 16, 32
 	damaged := notImagef("the vhdx file is damaged or truncated: its region table does not fit its %d bytes", size)

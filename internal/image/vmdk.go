@@ -59,11 +59,13 @@ func parseVMDK(b []byte) (vmdkHeader, error) {
 }
 
 // checkVMDK returns the virtual size of a VMDK file. It rejects a file that would make QEMU open
-// other files on this server, and a truncated one, whose missing data QEMU would read as zeros.
+// other files on this server. It also rejects a truncated file, because QEMU would read the missing
+// data as zeros.
 func checkVMDK(r io.ReaderAt, size int64) (uint64, error) { return checkExtent(r, size, true) }
 
-// CheckVMDKExtent returns ErrNotImage if a sparse extent is truncated or if QEMU would treat it as
-// a descriptor of other files. The extent may have a parent or be one of several.
+// CheckVMDKExtent returns ErrNotImage if a sparse VMDK extent is truncated, or if QEMU would treat
+// the extent as a descriptor that references other files. The extent is allowed to have a parent
+// disk, or to be one of a disk's several extents.
 func CheckVMDKExtent(r io.ReaderAt, size int64) error {
 	_, err := checkExtent(r, size, false)
 	return err

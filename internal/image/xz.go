@@ -30,15 +30,15 @@ func (w *checkedXZReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// xzScanner passes an xz stream through while parsing enough of it to inspect each block header
-// before the decompressor does. It stops at a block whose window exceeds maxWindow.
+// xzScanner is a reader that passes an xz stream to the decompressor unchanged. It parses just
+// enough of the stream to inspect each block header before the decompressor sees that header. It
+// stops at a block whose decompression window exceeds maxWindow.
 type xzScanner struct {
 	r   io.Reader
 	err error
 
-	// The scanner first discards the number of bytes in the skip field. It then collects the number
-	// of bytes in the need field into the part buffer, and passes them to the callback in the then
-	// field.
+	// These fields describe the scanner's next step. The scanner discards w.skip bytes, collects
+	// the next w.need bytes in w.part, and passes the collected bytes to the callback w.then.
 	skip, need int
 	then       func(part []byte) error
 	part       []byte
@@ -156,7 +156,8 @@ func (w *xzScanner) data(header, size int) {
 	w.expect(1, w.chunk)
 }
 
-// index skips the index: a record count followed by that many pairs, all varints.
+// index skips the index of an xz stream. The index consists of a record count followed by that many
+// pairs of numbers, all encoded as varints.
 func (w *xzScanner) index() {
 	w.number(w.records)
 }

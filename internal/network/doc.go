@@ -1,10 +1,10 @@
 // Package network forwards published ports to machines.
 //
-// Every server listens on its own address for each published port, and forwards connections to the
-// server that runs the machine: directly to the local port that the hypervisor forwards to the
-// guest, or through a tunnel between servers. The package does not use the catalog (the daemon
-// supplies the published ports) or the hypervisor, and internal/rpc decides which ports may be
-// published.
+// Every server listens on its own address for each published port. If the machine runs on the same
+// server, a connection goes directly to the local port that the hypervisor forwards to the guest.
+// Otherwise the connection goes through a tunnel to the server that runs the machine. The package
+// uses neither the catalog nor the hypervisor: the daemon supplies the published ports, and
+// internal/rpc decides which ports may be published.
 //
 // The tunnel protocol is "argon-port/1", negotiated by ALPN over mutual TLS. The server that
 // accepted the connection sends a header, its peer replies with one byte, and both directions then

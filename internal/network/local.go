@@ -8,10 +8,10 @@ import (
 )
 
 // LocalAddress returns the loopback address and port on this host that are forwarded to a guest's
-// port. The result depends only on the arguments, so it need not be stored, and a restarted daemon
-// computes the same result regardless of which ports have been published since. The server ID is an
-// input because several servers may share a host. The probability that two guest ports collide is 1
-// in 200 billion.
+// port. The result depends only on the arguments, so it need not be stored. A restarted daemon
+// computes the same result, even if other ports have been published in the meantime. The server ID
+// is an input because several servers may share a host. The probability that two guest ports get
+// the same result is 1 in 200 billion.
 func LocalAddress(serverID, guestID string, guestPort uint16) netip.AddrPort {
 	const firstPort, ports = 10000, 50000
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%s/%d", serverID, guestID, guestPort))

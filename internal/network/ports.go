@@ -53,8 +53,8 @@ type Options struct {
 	// Rate returns the bandwidth limit of a machine's published ports, in bytes per second in each
 	// direction. Zero means no limit. If Rate is nil, no machine has a limit.
 	Rate func(machineID string) uint64
-	// MaxConns limits concurrent connections. It applies separately to the connections accepted
-	// here and to the tunnels served here.
+	// MaxConns limits concurrent connections. It applies separately to the client connections that
+	// this server accepts and to the tunnels that other servers open to this server.
 	MaxConns int
 	// RetryAfter is the delay before retrying a port that was in use.
 	RetryAfter time.Duration
@@ -147,8 +147,8 @@ func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	return good
 }
 
-// listener serves one published port. The fields after mu are guarded by it and shared with the
-// connections' goroutines. The other fields are used only by reconcile.
+// listener serves one published port. The fields after mu are guarded by mu, and are shared with
+// the connections' goroutines. The other fields are used only by Ports.reconcile.
 type listener struct {
 	ports        *Ports
 	socket       io.Closer // nil if the port is not open
@@ -237,7 +237,8 @@ func (l *listener) listen(ctx context.Context, address string) (io.Closer, func(
 	return ln, func(ctx context.Context) { l.serve(ctx, ln) }, err
 }
 
-// clearBusy reports that the port is no longer in use, if it was reported as busy.
+// clearBusy tells Options.Busy that the port is available again, if the port was previously
+// reported as in use.
 func (l *listener) clearBusy() {
 	if l.reportedBusy {
 		l.reportedBusy = false

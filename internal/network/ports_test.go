@@ -82,7 +82,7 @@ func newTestCluster(t *testing.T, change ...func(*Options)) *testCluster {
 	return w
 }
 
-// dialTunnel creates a TCP connection and makes b serve its other end.
+// dialTunnel creates a TCP connection, and makes test server b serve the other end as a tunnel.
 func (w *testCluster) dialTunnel(ctx context.Context, done *sync.WaitGroup) (net.Conn, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -136,7 +136,8 @@ func (w *testCluster) dial(address string) *net.TCPConn {
 	return conn.(*net.TCPConn)
 }
 
-// guest serves a target that echoes its input in upper case after the client half-closes.
+// guest simulates a guest's port. After the client half-closes the connection, the port echoes its
+// input in upper case.
 func (w *testCluster) guest(target Target) {
 	w.serveTarget(target, func(conn net.Conn) {
 		b, err := io.ReadAll(conn)
@@ -146,7 +147,8 @@ func (w *testCluster) guest(target Target) {
 	})
 }
 
-// serveTarget handles connections to a target with serve, which need not close them.
+// serveTarget calls the given handler for each connection to a guest's port. The handler does not
+// need to close the connection.
 func (w *testCluster) serveTarget(target Target, serve func(net.Conn)) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -249,7 +251,7 @@ func TestConnectionsEndWhenTheMachineMoves(t *testing.T) {
 	}
 }
 
-// waitForConn waits until a's listener has registered a connection.
+// waitForConn waits until the listener on test server a has registered a connection.
 func (w *testCluster) waitForConn(port uint16) {
 	w.t.Helper()
 	for w.t.Context().Err() == nil {

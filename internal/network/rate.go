@@ -8,9 +8,9 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// rates limits the bandwidth of machines' published ports. A limit covers all of a machine's
-// connections together, and each direction separately. It is enforced on the machine's server,
-// through which every connection passes. rates is safe for concurrent use.
+// rates limits the bandwidth of machines' published ports. A limit applies to the sum of all of a
+// machine's connections, separately for each direction. The machine's server enforces the limit,
+// because every connection passes through that server. rates is safe for concurrent use.
 type rates struct {
 	// limit returns a machine's current limit in bytes per second, or 0 for no limit.
 	limit func(machineID string) uint64
@@ -60,7 +60,7 @@ type limitedConn struct {
 	closing   sync.Once
 }
 
-// wait blocks until l admits n bytes.
+// wait blocks until the rate limiter allows n more bytes.
 func (c *limitedConn) wait(l *rate.Limiter, n int) error {
 	limit := rate.Inf
 	if bytes := c.rates.limit(c.machineID); bytes > 0 {
@@ -79,7 +79,7 @@ func (c *limitedConn) wait(l *rate.Limiter, n int) error {
 	return nil
 }
 
-// Read implements net.Conn. It charges the data to the limiter before it returns.
+// Read implements net.Conn. Before it returns, it counts the bytes read against the rate limit.
 func (c *limitedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {

@@ -8,14 +8,15 @@ import (
 	"sync"
 )
 
-// Splice copies data in both directions until both reach EOF, one fails, or ctx is done. It closes
-// both connections. A failure on one side resets the other, so that a truncated stream does not
-// look complete.
+// Splice copies data between two connections in both directions. It stops when both directions
+// reach EOF, when either direction fails, or when ctx is done. It then closes both connections. If
+// one connection fails, Splice resets the other, so that a truncated stream does not look complete.
 func Splice(ctx context.Context, a, b net.Conn) { spliceUntil(ctx, a, b) }
 
-// splice copies data in both directions until both reach EOF, one fails, or the connections are
-// closed. It closes both connections. A failure on one side resets the other, so that a truncated
-// stream does not look complete.
+// splice copies data between two connections in both directions. It stops when both directions
+// reach EOF, when either direction fails, or when the connections are closed. It then closes both
+// connections. If one connection fails, splice resets the other, so that a truncated stream does
+// not look complete.
 func splice(a, b net.Conn) {
 	var wg sync.WaitGroup
 	for _, d := range [2][2]net.Conn{{a, b}, {b, a}} {

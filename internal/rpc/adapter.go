@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// This file adapts API operations, which are methods in the ops packages, to Connect handlers. Each
-// adapter takes a function that returns the service on which to call the method. That function
+// This file adapts API operations to Connect RPC handlers. An operation is a method of a service in
+// one of the ops packages. Each adapter takes a function that returns that service. The function
 // returns an error if this server cannot run the operation yet.
 
 // unary runs an operation that has one request and one response.

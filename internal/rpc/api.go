@@ -28,8 +28,8 @@ type Local interface {
 	ops.Local
 	// Metrics returns the handler for metrics scrapes.
 	Metrics() http.Handler
-	// Peers returns the connections to other servers. It is called only after Parts has returned
-	// a non-nil value.
+	// Peers returns the connections to other servers. It is called only after this server has
+	// become a cluster member, that is, after the Parts method has returned a non-nil value.
 	Peers() Peers
 }
 
@@ -83,5 +83,6 @@ func (a *API) Handler() http.Handler {
 	return a.whileAuthorized(a.throughVoter(mux))
 }
 
-// parts returns the components of a cluster member, or an error if this server is not one yet.
+// parts returns the components that a server runs once it is a cluster member. It returns an error
+// if this server is not a member yet.
 func (a *API) parts() (*ops.Parts, error) { return ops.MemberParts(a.local) }

@@ -63,7 +63,8 @@ type fixture struct {
 	secrets     argonv1connect.SecretServiceClient
 }
 
-// fakeLocal is a Local whose parts are set by the test.
+// fakeLocal is a fake implementation of Local. The test sets the server components (ops.Parts) that
+// it returns.
 type fakeLocal struct {
 	mu    sync.Mutex
 	parts *ops.Parts
@@ -352,8 +353,8 @@ func (c fakeConnection) Close() {
 type fakeDisk struct {
 	mu   sync.Mutex
 	data []byte
-	// The fails field injects an error. If it is set, the field named after gives the number of
-	// requests that still succeed, and all later requests return the error.
+	// fails is an error to inject. If it is set, the next requests still succeed, up to the count
+	// in fakeDisk.after. All later requests return the error.
 	fails error
 	after int
 }
@@ -376,7 +377,7 @@ func (d *fakeDisk) Submit(r *volume.Request) {
 	r.Done(nil)
 }
 
-// fakeView is a snapshot in which nonzero regions count as written.
+// fakeView is a fake open snapshot. It treats every region with nonzero data as written.
 type fakeView struct{ data, before []byte }
 
 func (v fakeView) ReadAt(p []byte, off int64) error { copy(p, v.data[off:]); return nil }

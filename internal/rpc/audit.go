@@ -14,11 +14,12 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file writes the audit log. An entry records only the name of the request's subject and
-// whether the call failed, because requests and error messages may contain secrets.
+// This file writes the audit log. Requests and error messages may contain secrets, so an audit
+// entry includes neither. It records only the name of the object that the request refers to, and
+// whether the call failed.
 
-// auditTimeout bounds how long a call waits for its audit entry to be written. Some calls must work
-// while the catalog is unavailable.
+// auditTimeout bounds how long a call waits for its audit entry to be written to the catalog. The
+// wait is limited because some calls must work while the catalog is unavailable.
 const auditTimeout = time.Second
 
 // audit records a call by an administrator or a client, unless it is read-only. The entry also goes
@@ -42,8 +43,8 @@ func (a *API) audit(ctx context.Context, procedure string, request any, failed e
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
 	// Do not store audit entries for calls that entered the cluster through a confined server. A
-	// compromised one could flood the audit log, with its own calls or with calls that it forwards,
-	// until older entries are evicted.
+	// compromised confined server could make or forward enough calls to evict the older entries
+	// from the audit log.
 	recorded := !record.Confined(p.View.State().Servers.Get(p.EntryServer(ctx))) && p.Store.Audit.Append(ctx, e) == nil
 	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
 }

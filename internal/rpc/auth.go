@@ -30,10 +30,11 @@ const (
 	admissionTimeout = 20 * time.Second
 )
 
-// ForTLS attributes every call to the identity in its client certificate, which the TLS layer has
-// verified against the cluster CA. A caller without a certificate may only ask to join the cluster,
-// download the installer with a token, or renew a server certificate. Those requests are limited in
-// size and duration. Its other requests are rejected without being read.
+// ForTLS attributes every call to the identity in the caller's client certificate, which the TLS
+// layer has verified against the cluster CA. A caller without a certificate can make only three
+// requests: join the cluster, download the installer with a token, or renew a server certificate.
+// These requests are limited in size and duration. Any other request without a certificate is
+// rejected without being read.
 func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var c ops.Caller
@@ -80,8 +81,8 @@ func errNoCertificate() *ops.Error {
 		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
 }
 
-// stillKnown reports whether the calling server is still in the catalog, with the serial number of
-// the certificate that it presented.
+// stillKnown reports whether the calling server is still in the catalog, and its record has the
+// serial number of the certificate that the server presented.
 func stillKnown(st *catalog.State, c ops.Caller) bool {
 	s := st.Servers.Get(c.ID)
 	return s != nil && s.GetCertificateSerial() == c.Serial

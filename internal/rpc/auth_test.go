@@ -77,8 +77,8 @@ func TestAuthorize(t *testing.T) {
 	}
 }
 
-// Servers that are waiting for quorum can still call Introduce, which exchanges their addresses.
-// They may need it in order to find each other.
+// Servers that are waiting for quorum can still call the Introduce RPC, with which they exchange
+// their addresses. They may need this RPC to find each other.
 func TestIntroductionsNeedNoCatalog(t *testing.T) {
 	api := New(&fakeLocal{}, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {
@@ -145,8 +145,8 @@ func contentType(m protoreflect.MethodDescriptor) string {
 	return "application/json"
 }
 
-// Without a certificate, only procedures that carry their own credential can be called. Other calls
-// are rejected without waiting for the request body.
+// A caller without a certificate can call only the procedures whose request contains a credential,
+// such as a join token. Other calls are rejected without waiting for the request body.
 func TestAnonymousCallers(t *testing.T) {
 	w := newFixture(t)
 	s := w.anonymousServer()
@@ -176,7 +176,7 @@ func TestAnonymousCallers(t *testing.T) {
 	}
 }
 
-// The size of an anonymous admission request is limited.
+// A request to join the cluster from a caller without a certificate is limited in size.
 func TestAdmissionIsBounded(t *testing.T) {
 	w := newFixture(t)
 	s := w.anonymousServer()

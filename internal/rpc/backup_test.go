@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// heldBackups sends the first part of each backup, and ends the backup when release is closed.
+// heldBackups is a fake backup source. It sends the first part of each backup, and then keeps the
+// backup open until the release channel is closed.
 type heldBackups struct {
 	ops.Members
 	release chan struct{}

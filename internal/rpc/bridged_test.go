@@ -65,8 +65,9 @@ func TestBridgedNetworks(t *testing.T) {
 	}
 }
 
-// testManagedAddresses checks a bridged network whose addresses Argon assigns. Machines get
-// addresses from the range, but may request any address that is not known to be in use.
+// testManagedAddresses checks a bridged network whose addresses Argon assigns. By default, machines
+// get addresses from the network's configured range. A machine may also request any address that is
+// not known to be in use.
 func (w *fixture) testManagedAddresses() {
 	w.t.Helper()
 	servers := map[string]string{"A": "192.0.2.11", "B": "192.0.2.12"}

@@ -16,8 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
-// withRunning returns a fixture in which machine web, with two disks, runs on server a. Its fake
-// agents create replicas and take snapshots. Each test decides what happens to checkpoints.
+// withRunning returns a fixture in which the machine "web" runs on server "a" with two disks. The
+// fixture's fake agents create replicas and take snapshots. They do not handle checkpoints, which
+// each test simulates itself.
 func withRunning(t *testing.T) *fixture {
 	t.Helper()
 	w := withVolume(t, "root")
@@ -138,7 +139,7 @@ func (w *fixture) server(id string, change func(*argonv1.Server)) {
 	w.must(err)
 }
 
-// allRecords returns the records that a rejected call must leave unchanged.
+// allRecords returns the catalog records that must stay unchanged when an API call is rejected.
 func (w *fixture) allRecords() []proto.Message {
 	w.t.Helper()
 	w.must(w.view.Sync(w.t.Context()))

@@ -65,7 +65,8 @@ func TestCloudInit(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "at most 65536")
 }
 
-// A machine can have a boot disk from an image, followed by existing volumes.
+// A machine can have a boot disk that is created from an image, and existing volumes as additional
+// disks.
 func TestSeveralDisks(t *testing.T) {
 	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))

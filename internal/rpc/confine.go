@@ -15,11 +15,13 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file limits a confined server, which is a server that never votes, to the objects assigned
-// to it (docs/decisions/0053 and 0067). A compromised server can claim to forward a call for any
-// user, so a forwarded call has no more rights than the forwarding server.
+// This file restricts each confined server to the objects that are assigned to it
+// (docs/decisions/0053 and 0067). A confined server is a server without the vote role. A
+// compromised server can claim to forward a call for any API user, so a forwarded call has no more
+// rights than the forwarding server.
 
-// checkServer decides whether the server that makes or forwards a call may do so.
+// checkServer returns an error unless the server that makes or forwards a call is permitted to do
+// so.
 func checkServer(st *catalog.State, c ops.Caller, perm *argonv1.Permission) error {
 	from := c.Server()
 	if !stillKnown(st, *from) {
@@ -40,8 +42,8 @@ func errRemovedServer(id string) error {
 	return ops.Errorf(ops.ReasonNotAllowed, "%s is not part of this cluster any more", ops.Resource{Kind: "server", Name: id})
 }
 
-// objectOf returns the object that a request refers to. The method's permission declares which
-// request field names it.
+// objectOf returns the object that a request refers to. The RPC's permission declares which request
+// field holds the object's name.
 func objectOf(perm *argonv1.Permission, request any) ops.ObjectRef {
 	ref := ops.ObjectRef{Kind: perm.GetResource(), IsName: perm.GetNameField() != ""}
 	if m, ok := request.(proto.Message); ok {

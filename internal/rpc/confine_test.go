@@ -46,8 +46,9 @@ func (w *fixture) changeServer(id string, change func(*argonv1.Server)) {
 
 func neverVotes(s *argonv1.Server) { record.SetRole(s, record.RoleVote, false) }
 
-// confinedFixture returns a fixture with voter A and confined server B. Each server has a machine
-// with an image and a secret, and a volume. The objects are named "a" and "b" after their server.
+// confinedFixture returns a fixture with voter A and confined server B. Each server has one volume,
+// and one machine that uses an image and a secret. Server A's objects are all named "a", and server
+// B's objects are all named "b".
 func confinedFixture(t *testing.T) *fixture {
 	w := newFixture(t)
 	withKeys(w)

@@ -11,8 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
-// An overly complex request must be rejected before it is decoded. Anyone can send one, because
-// Admit needs no certificate and its request is decoded before the token is checked.
+// An overly complex request must be rejected before it is decoded. Anyone can send such a request,
+// because the Admit RPC needs no certificate, and its request is decoded before the join token is
+// checked.
 func TestComplexRequestIsRefusedBeforeDecoding(t *testing.T) {
 	body := `{"unknown":[` + strings.Repeat("{},", int(protolimit.Default)) + `{}]}`
 	req := httptest.NewRequest(http.MethodPost, argonv1connect.ClusterServiceAdmitProcedure, strings.NewReader(body))

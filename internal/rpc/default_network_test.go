@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// A new cluster gets a default network if its server supports networks. Machines join it unless
-// they specify otherwise.
+// A new cluster gets a default network if its first server supports networks. Machines join the
+// default network unless their spec says otherwise.
 func TestFirstNetwork(t *testing.T) {
 	for _, test := range []struct {
 		name    string

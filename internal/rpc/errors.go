@@ -18,9 +18,9 @@ func addDetail(err *connect.Error, detail *argonv1.ErrorDetail) {
 	}
 }
 
-// asConnect converts the error of a call to a Connect error. Every error that a call returns passes
-// through here. An error without a reason code is assigned one, and its message is reduced to one
-// line.
+// asConnect converts the error of an API call to a Connect error. Every error that a call returns
+// passes through this function. asConnect assigns a reason code to an error that lacks one, and
+// reduces that error's message to one line.
 func (a *API) asConnect(ctx context.Context, procedure string, err error) error {
 	var known *ops.Error
 	if errors.As(err, &known) {
@@ -47,8 +47,8 @@ func toConnect(err *ops.Error) *connect.Error {
 	return coded
 }
 
-// fromConnect converts the Connect error of a stream or a peer to an operation's error. It returns
-// other errors, and nil, unchanged.
+// fromConnect converts a Connect error, as returned by a stream or by another server, to an
+// ops.Error. It returns any other error, or nil, unchanged.
 func fromConnect(err error) error {
 	var coded *connect.Error
 	if !errors.As(err, &coded) {

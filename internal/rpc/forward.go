@@ -25,8 +25,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
 
-// This file forwards calls from a server that holds only its part of the catalog to a voter, which
-// holds all of it. The request is forwarded unchanged, together with the caller's identity.
+// This file forwards API calls to a voter. A server needs this if it holds only part of the
+// catalog, because a voter holds the whole catalog. The request is forwarded unchanged, together
+// with the caller's identity.
 
 // callerHeader is the header that carries the original caller in a call between servers.
 const callerHeader = "Argon-Caller"
@@ -34,9 +35,9 @@ const callerHeader = "Argon-Caller"
 // apiPrefix is the common path prefix of all procedures.
 const apiPrefix = "/argon.v1."
 
-// handledLocally reports whether a server that holds only part of the catalog handles a call itself
-// instead of forwarding it to a voter. It does so if the call is about this server, or if another
-// server has forwarded the call here.
+// handledLocally reports whether this server handles a call itself instead of forwarding the call
+// to a voter. It applies to servers that hold only part of the catalog. A call is handled locally
+// if it is about this server, or if another server has forwarded it here.
 func handledLocally(r *http.Request) bool {
 	switch r.URL.Path {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,

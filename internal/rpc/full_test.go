@@ -10,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// A full catalog rejects calls that would grow it, with advice, and accepts calls that free space.
+// When the catalog is full, a call that would grow it fails with an error that includes advice.
+// Calls that free space still succeed.
 func TestFullCatalog(t *testing.T) {
 	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))

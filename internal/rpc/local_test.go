@@ -57,7 +57,7 @@ func TestLocalVolumes(t *testing.T) {
 	w.must(err)
 	_, err = call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "b"})
 	w.must(err)
-	// The restart must be rejected: the machine's local volume is on the drained server, so no
+	// The restart must be rejected. The machine's local volume is on the drained server, so no
 	// server could start the machine again after it stops.
 	_, err = call(t, w.machines.RestartMachine, &argonv1.RestartMachineRequest{Name: "db"})
 	wantError(t, err, connect.CodeResourceExhausted, "scratch is local to server b, which is not accepting machines")

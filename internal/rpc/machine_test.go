@@ -128,7 +128,8 @@ func TestImageInUse(t *testing.T) {
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", Image: "debian"})
 	wantError(t, err, connect.CodeFailedPrecondition, "being removed")
 
-	// Simulate the agents finishing the flatten and the leader recording it.
+	// Simulate that the agents have finished flattening the volume, and that the leader has
+	// recorded the result.
 	_, err = w.store.Volumes.Update(t.Context(), view.GetVolume().GetVolume().GetMeta().GetId(), func(v *argonv1.Volume) error {
 		v.Base = nil
 		return nil
@@ -410,8 +411,8 @@ func TestServers(t *testing.T) {
 	}
 }
 
-// Two operators concurrently remove one server each, both assuming that the other server stays.
-// Only one removal may commit.
+// Two operators concurrently remove two different servers. Each operator assumes that the other
+// server stays in the cluster, so only one of the removals is allowed to commit.
 func TestServersAreRemovedOneByOne(t *testing.T) {
 	w := newFixture(t)
 	w.addServer("c")

@@ -163,8 +163,8 @@ func reasonOf(err error) argonv1.ErrorReason {
 }
 
 // checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. It checks
-// that leaving a network releases the machine's address there, and that the machine keeps its
-// address in a network that it does not leave.
+// that leaving a network releases the machine's address in that network. It also checks that a
+// change to the machine's network list preserves its address in any network that stays on the list.
 func (w *fixture) checkNetworkChanges(was *argonv1.Machine, stays string) {
 	w.t.Helper()
 	set := func(networks ...string) (*argonv1.Machine, error) {

@@ -27,7 +27,8 @@ type Peers interface {
 	API(serverID string) (base *url.URL, transport http.RoundTripper, err error)
 }
 
-// ForwardTo returns the ops.Peers through which the server with the ID self forwards operations.
+// ForwardTo returns an ops.Peers that forwards operations to other servers. The second argument is
+// the ID of the forwarding server.
 func ForwardTo(peers Peers, self string) ops.Peers { return peerClient{peers, self} }
 
 // peerClient implements ops.Peers with Connect clients.

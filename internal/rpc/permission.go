@@ -28,8 +28,8 @@ func methodOf(procedure string) protoreflect.MethodDescriptor {
 	return nil
 }
 
-// permissionOf returns the permission of a procedure, or nil if the procedure does not
-// declare a complete one.
+// permissionOf returns the permission that an RPC declares in its proto definition. It returns nil
+// if the declaration is missing or incomplete.
 func permissionOf(procedure string) *argonv1.Permission {
 	if procedure == metricsPath {
 		return &argonv1.Permission{Resource: "metrics", Verb: argonv1.Verb_VERB_READ, Audience: argonv1.Audience_AUDIENCE_USERS}
@@ -79,8 +79,8 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	return nil
 }
 
-// checkAudience returns an error if this kind of caller is not among those to which the permission
-// grants access.
+// checkAudience returns an error unless the permission grants access to this kind of caller, such
+// as an administrator, an API client or a server.
 func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 	switch audience := perm.GetAudience(); {
 	case audience == argonv1.Audience_AUDIENCE_ANYONE:
@@ -116,8 +116,8 @@ func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.P
 }
 
 // authorizeIntroduction authorizes the Introduce RPC, with which servers exchange their addresses.
-// It allows the call even while the catalog is unreadable, because that is when servers need the
-// RPC. It rejects a server that is known to have been removed.
+// It allows the call even while the catalog is unreadable, because servers need the RPC in exactly
+// that situation. It rejects a server that is known to have been removed.
 func (a *API) authorizeIntroduction(c ops.Caller) error {
 	if c.Kind != ops.Server || c.By != nil {
 		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call the Introduce RPC")
@@ -141,8 +141,8 @@ func (a *API) checkClientNotRevoked(ctx context.Context, c ops.Caller) error {
 	if rec.GetRevoked() != nil {
 		return errRevoked(c)
 	}
-	// Do not record the client of a forwarded call, because the forwarding server could invent any
-	// number of clients.
+	// Do not create a catalog record for the client certificate of a forwarded call, because the
+	// forwarding server could invent any number of clients.
 	if rec == nil && c.By == nil {
 		a.recordClient(ctx, p, c)
 	}

@@ -67,8 +67,8 @@ func TestWatchEventsResumes(t *testing.T) {
 	}
 }
 
-// A log stream resumes at exactly the right line, even if lines are identical, have no timestamp,
-// or were rotated in between.
+// A log stream resumes at exactly the right line, even if lines are identical or have no timestamp,
+// and even if the log was rotated during the interruption.
 func TestReadLogResumes(t *testing.T) {
 	w := newFixture(t)
 	w.local.logs = t.TempDir()

@@ -17,7 +17,8 @@ import (
 // TestChangesHaveRevisions checks that every Set and Remove request has a field for the revision at
 // which the caller read the object, so that concurrent changes can be detected.
 func TestChangesHaveRevisions(t *testing.T) {
-	// These calls have no record of their own, or their record is immutable.
+	// These RPCs need no revision field, because they either have no catalog record of their own or
+	// act on an immutable record.
 	without := map[string]bool{"SetCluster": true, "RemoveSnapshot": true, "SetServer": true}
 	found := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(d protoreflect.FileDescriptor) bool {

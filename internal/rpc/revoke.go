@@ -11,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// whileAuthorized aborts a call in progress when its client certificate is revoked, or when the
-// server that made or forwarded the call is removed or is no longer authorized. A removed server's
-// connection is closed when that server sends its next request. If it sends none, the connection
-// times out.
+// whileAuthorized aborts a call in progress if its client certificate is revoked. It also aborts
+// the call if the server that made or forwarded it is removed or is no longer authorized. A removed
+// server's connection is closed when that server sends its next request. If the server sends no
+// further request, the connection times out.
 func (a *API) whileAuthorized(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, p := ops.CallerFrom(r.Context()), a.local.Parts()
@@ -46,7 +46,7 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 }
 
 // revocable returns a function that reports whether a call in progress is still authorized. It
-// returns nil if the call is never aborted.
+// returns nil for calls that are exempt from being aborted.
 func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 	// A client that revokes its own certificate still gets the response.
 	client := c.Kind == ops.Client && path != argonv1connect.ClusterServiceRevokeClientProcedure
@@ -54,8 +54,8 @@ func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 		path = argonv1connect.MachineServiceDisplayProcedure
 	}
 	// Unary calls made by a server are never aborted, so that a server can remove itself from the
-	// cluster. FollowCatalog is not aborted either. That stream ends after it has sent the server's
-	// removal, which is how the server learns that it was removed.
+	// cluster. The FollowCatalog stream is not aborted either, because a server learns of its own
+	// removal from that stream. The stream ends after it has reported the removal.
 	method := methodOf(path)
 	server := c.Server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
 		path != argonv1connect.CatalogServiceFollowCatalogProcedure
@@ -68,10 +68,10 @@ func revocable(c ops.Caller, path string) func(*catalog.State) bool {
 	}
 }
 
-// untilRevoked waits until the result of the authorized callback changes from true to false, and
-// reports whether that happened before ctx ended. The last argument is the callback's initial
-// result. A call that was never authorized is not aborted here, because the interceptor rejects it
-// with a proper error.
+// untilRevoked waits until a call loses its authorization, and reports whether that happened before
+// ctx ended. The callback reports whether the call is authorized, and the last argument is the
+// callback's initial result. A call that was never authorized is not aborted here, because the
+// interceptor rejects it with a proper error.
 func untilRevoked(ctx context.Context, view *catalog.View, authorized func(*catalog.State) bool, was bool) bool {
 	for {
 		changed := view.ChangedAmong(catalog.KindClient, catalog.KindServer)

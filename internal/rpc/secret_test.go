@@ -95,7 +95,8 @@ func TestSecret(t *testing.T) {
 		}
 	}
 
-	// After an automatic rollback, setting the same value again retries the update.
+	// After the app's update has been rolled back automatically, setting the secret to the same
+	// value again retries the update.
 	_, err = w.store.Apps.Update(t.Context(), g.GetMeta().GetId(), func(g *argonv1.App) error {
 		g.Spec = g.GetHistory()[0].GetSpec()
 		return nil
@@ -146,7 +147,8 @@ func TestInvalidSecretRefs(t *testing.T) {
 	}
 }
 
-// Only servers may fetch an encryption key, and the key ID cannot name another file.
+// Only servers may fetch an encryption key. A crafted key ID cannot be used to read some other
+// file.
 func TestSecretKeyIsForServers(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)

@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// withSlowSnapshots returns a test cluster with the running machine "web", whose disk "root"
-// completes snapshots only when the test calls agentsPass. It also returns the API that the
-// cluster's clients call.
+// withSlowSnapshots returns a test cluster with the running machine "web". Snapshots of the
+// machine's disk "root" complete only when the test calls agentsPass. withSlowSnapshots also
+// returns the API object that serves the test's clients.
 func withSlowSnapshots(t *testing.T) (*fixture, *API) {
 	t.Helper()
 	w := newFixture(t)
@@ -128,8 +128,9 @@ func TestFreezesDoNotOverlap(t *testing.T) {
 	}
 }
 
-// The temporary snapshot for CopyMachine records which daemon run created it, so that the
-// controller can remove it after a crash. It is also removed when the caller disconnects.
+// The temporary snapshot that CopyMachine takes records which run of the daemon created it, so that
+// the controller can remove the snapshot after a daemon crash. The snapshot is also removed when
+// the caller disconnects.
 func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	w.parts.RunID = "run"

@@ -15,8 +15,9 @@ func onlyOn(key, value string) *argonv1.Storage {
 	return &argonv1.Storage{ServerLabels: map[string]string{key: value}}
 }
 
-// A clone contains data from its parent volume, so it must obey the parent's placement constraints.
-// It also must not keep the parent's data in a location that those constraints no longer allow.
+// A clone contains data from its parent volume, so the clone must obey the parent's placement
+// constraints. If the constraints change, the clone must not keep the parent's data in a location
+// that is no longer allowed.
 func TestParentStorageConstraints(t *testing.T) {
 	w := withVolume(t, "db")
 	for _, id := range []string{"A", "B"} {

@@ -82,7 +82,8 @@ func (w *fixture) diskFor(fake *fakeVolumes, name string, content []byte) *fakeD
 	return d
 }
 
-// namedVolumes looks up a disk by volume name, which a test knows before the ID.
+// namedVolumes looks up a fake disk by volume name, because a test knows a volume's name before the
+// volume has an ID.
 type namedVolumes struct {
 	*fakeVolumes
 	w    *fixture
@@ -127,8 +128,8 @@ func TestExport(t *testing.T) {
 		_, err := w.export(c.req)
 		wantError(t, err, c.code, substr)
 	}
-	// Exporting the current contents takes a temporary snapshot, which is removed even if it cannot
-	// be read.
+	// Exporting a volume's current contents creates a temporary snapshot. That snapshot is removed
+	// even if reading it fails.
 	if _, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Format: "raw"}); err == nil {
 		t.Error("export of an unreadable snapshot succeeded")
 	}

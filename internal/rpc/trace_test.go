@@ -33,8 +33,8 @@ func TestTraceNetwork(t *testing.T) {
 	}
 }
 
-// TestTraceQueriesServer checks that the outbound route is looked up on the machine's server, the
-// only one that knows it.
+// TestTraceQueriesServer checks that a packet trace looks up the outbound route on the server that
+// runs the machine, because only that server knows the route.
 func TestTraceQueriesServer(t *testing.T) {
 	w := newFixture(t)
 	route := func(source string) func(netip.Addr) (netip.Addr, string, error) {

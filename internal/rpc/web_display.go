@@ -15,8 +15,8 @@ import (
 // maxFrame is the maximum size of a message from the browser. A viewer sends only input events.
 const maxFrame = 1 << 20
 
-// webDisplay serves Display to browsers as a WebSocket with binary messages, as noVNC expects. It
-// requires the same permission as Display and rejects cross-origin requests.
+// webDisplay serves a machine's display to browsers over a WebSocket with binary messages, as noVNC
+// expects. It requires the same permission as the Display RPC, and rejects cross-origin requests.
 func (a *API) webDisplay(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	screen, err := a.webScreen(ctx, r)

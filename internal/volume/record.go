@@ -30,8 +30,8 @@ func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error
 }
 
 // Deposed returns ErrDeposed if the epoch in the volume's record differs from the given epoch. A
-// primary passes its own epoch. Other callers pass the epoch that the record had when they made a
-// decision based on it.
+// primary passes its own epoch. A caller that made a decision from an earlier copy of the record
+// passes the epoch of that copy.
 func Deposed(v *argonv1.Volume, epoch uint64) error {
 	if v.GetEpoch() == epoch {
 		return nil

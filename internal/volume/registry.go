@@ -62,8 +62,9 @@ func (r Registry) Create(spec ReplicaSpec) (CreateResult, error) {
 	return store.Create(spec)
 }
 
-// Remove implements Store. It tries every store rather than only the one that lists the replica,
-// because it must also delete a replica that could not be opened, which no store lists.
+// Remove implements Store. It asks every store to remove the replica, and not only the store that
+// lists the replica. This is necessary because a replica that could not be opened is not listed by
+// any store, but must still be deleted.
 func (r Registry) Remove(volumeID string, replicaID uint32) error {
 	for _, store := range r.stores {
 		if err := store.Remove(volumeID, replicaID); err != nil {

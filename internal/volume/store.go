@@ -41,8 +41,8 @@ type Layered interface {
 	// DeleteSnapshot deletes a snapshot, whose space Compact later reclaims. It is not an error if
 	// the snapshot does not exist.
 	DeleteSnapshot(volumeID string, replicaID, snapshotID uint32) error
-	// Compact and Flatten each do a bounded amount of work. The caller repeats the call until the
-	// first result is false.
+	// Compact and Flatten each do a bounded amount of work. The caller repeats the call for as long
+	// as it returns more == true.
 	Compact(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
 	Flatten(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
 }
@@ -92,7 +92,8 @@ type Used struct {
 	Flattened uint64
 }
 
-// AttachRequest identifies the volume to attach and the state on which that decision was based.
+// AttachRequest identifies the volume to attach. It also holds the state that the caller saw when
+// it decided to attach the volume.
 type AttachRequest struct {
 	// Store is the engine named in the volume's record.
 	Store    argonv1.VolumeStore
@@ -118,8 +119,9 @@ type Attachment interface {
 	Done() <-chan struct{}
 	// Err returns the reason that the attachment ended, or nil after Detach.
 	Err() error
-	// Detach ends the attachment cleanly: it completes and flushes in-flight requests and releases
-	// the record. If ctx is done first, Detach abandons the attachment and returns ctx's error.
+	// Detach ends the attachment cleanly: it completes and flushes in-flight requests, and records
+	// in the catalog that the volume is detached. If ctx is done first, Detach abandons the
+	// attachment and returns ctx's error.
 	Detach(ctx context.Context) error
 	// Abandon ends the attachment immediately, as a crash would.
 	Abandon()

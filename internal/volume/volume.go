@@ -21,8 +21,8 @@ const MaxRequest = 32 << 20
 // MaxSize is the largest volume size in bytes that the on-disk format and NBD clients handle well.
 const MaxSize = 64 << 40
 
-// QueueDepth returns how many of a volume's requests a replica issues to its disk concurrently. It
-// is enough for all cores to keep the disk's queue full.
+// QueueDepth returns how many of a volume's requests a replica issues to its disk concurrently. The
+// number is high enough that all CPU cores can keep the disk's queue full.
 func QueueDepth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFlight) }
 
 // MaxInFlight is the maximum number of concurrent client requests per volume.
@@ -78,16 +78,16 @@ type Request struct {
 	// Data is the source of an OpWrite or the destination of an OpRead, and has Len bytes. It is
 	// nil for other operations.
 	Data []byte
-	// Retained is set by the device if a hung disk may still access the caller's buffer when it
-	// recovers. The caller must never reuse that buffer. For OpRead, Data then points to a
-	// different buffer that holds the result.
+	// Retained is set by the device if a hung disk may still access the caller's buffer after the
+	// disk recovers. The caller must never reuse that buffer. For OpRead, the device then points
+	// Data at a different buffer that holds the result.
 	Retained bool
 	// FUA (force unit access) makes this request durable before Done is called. It applies to
 	// OpWrite, OpZero and OpTrim.
 	FUA bool
-	// Inline lets Submit do disk I/O on the caller's goroutine, which avoids waking another one. If
-	// the disk hangs, Submit then blocks until it recovers, even if Done has been called in the
-	// meantime.
+	// Inline lets Submit do disk I/O on the caller's goroutine, which avoids waking another
+	// goroutine. If the disk hangs, Submit then blocks until the disk recovers, even if Done has
+	// been called in the meantime.
 	Inline bool
 	// Done is called exactly once, from any goroutine; it must not block and
 	// must not call back into the device's Submit on the same stack.

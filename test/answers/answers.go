@@ -24,8 +24,9 @@ import (
 const (
 	// probeInterval is the time between ARP requests for an address.
 	probeInterval = 10 * time.Millisecond
-	// maxMissedProbes is how many ARP requests a host must leave unanswered before its next reply
-	// counts as the start of a new period of answering for the address (a Turn).
+	// maxMissedProbes is the number of unanswered ARP requests that ends a Turn, which is a period
+	// during which one host answers for an address. If the host replies again after that, a new
+	// Turn starts.
 	maxMissedProbes = 5
 )
 
@@ -167,10 +168,10 @@ func (w *Watch) Turns(ip netip.Addr) []Turn {
 
 type turns []Turn
 
-// addClaim records that a host claimed the address. It returns the other hosts that were claiming
-// the address during an overlapping period. Claims are ordered by a sequence number (the "at"
-// argument) rather than by time: 2n is a reply to ARP request n, and 2n+1 is an unsolicited claim
-// between requests n and n+1.
+// addClaim records that a host claimed the IP address in an ARP packet. It returns the other hosts
+// that were claiming the address during an overlapping period. Claims are ordered by a sequence
+// number (the "at" argument) rather than by time. The number 2n stands for a reply to ARP request
+// n. The number 2n+1 stands for an unsolicited claim between requests n and n+1.
 func (t turns) addClaim(host string, at int, now time.Time) (_ turns, others []string) {
 	i := slices.IndexFunc(t, func(o Turn) bool { return o.Host == host && at-o.last <= 2*maxMissedProbes })
 	if i < 0 {

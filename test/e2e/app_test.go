@@ -154,8 +154,8 @@ func TestExamples(t *testing.T) {
 	})
 }
 
-// adder returns a function that asks the app published on the given port to increment the counter
-// stored on the app's volume. The counter must never decrease.
+// adder returns a function that asks an app to increment the counter stored on the app's volume.
+// The function reaches the app through the given published port. The counter must never decrease.
 func adder(c *harness.Cluster, port string) func() {
 	t, number := c.T, 0
 	return func() {

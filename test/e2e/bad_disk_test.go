@@ -53,8 +53,8 @@ func diskFails(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	awaitRecovery(t, c, home, w)
 }
 
-// prepareProgressCheck creates a volume and returns a function that checks that the guest and
-// volume removal make progress despite a bad disk.
+// prepareProgressCheck creates a volume and returns a check function. That function verifies that,
+// despite a bad disk, the guest keeps making progress and the volume can be removed.
 func prepareProgressCheck(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *harness.Watcher) func() {
 	t.Helper()
 	c.Argon(home, "volume", "create", "spare", "--size", "8MiB", "--replicas", "3")

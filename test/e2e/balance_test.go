@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestBalance adds two servers to a busy cluster. Machines and replicas must move to them
-// automatically while a guest counts and hashes its disk, and while fio writes and verifies the
-// volumes that belong to no machine. Nothing may move twice. Finally, the two servers are
-// evacuated.
+// TestBalance adds two servers to a busy cluster. Machines and replicas must move to the new
+// servers automatically, and nothing may move twice. During the moves, a guest increments a counter
+// and hashes its disk, and fio writes and verifies the volumes that belong to no machine. Finally,
+// the two new servers are evacuated.
 func TestBalance(t *testing.T) {
 	if _, err := exec.LookPath("fio"); err != nil {
 		t.Skip("needs fio")
@@ -96,9 +96,9 @@ func startCounts(c *harness.Cluster) map[string]uint32 {
 	return times
 }
 
-// startFioVerifier makes fio slowly write and verify a volume, one MiB at a time. The returned
-// function stops it and verifies all written data again, which checks that the data was copied to
-// the remaining replicas.
+// startFioVerifier runs fio to slowly write and verify a volume, one MiB at a time. The returned
+// function stops fio and verifies all written data again. That final verification checks that the
+// data was copied to the remaining replicas.
 func startFioVerifier(t *testing.T, c *harness.Cluster, s *devcluster.Server, volume string) (end func()) {
 	t.Helper()
 	uri, _, err := c.Connect(s, volume)

@@ -17,10 +17,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestBus publishes to a stream during two faults. First the server that runs the bus is killed,
-// and then only the daemon is killed on the server that took over. An app in the same messaging
-// group must receive every acknowledged message, and an app outside the group must not see the
-// stream.
+// TestBus publishes to a JetStream stream during two faults. First, the server that runs the bus is
+// killed, and the bus fails over to another server. Then the daemon on that second server is
+// killed. An app in the publisher's messaging group must receive every acknowledged message. An app
+// outside the group must not see the stream.
 func TestBus(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)

@@ -37,8 +37,8 @@ type checkpointFixture struct {
 	// watch verifies that no acknowledged write is lost. It must be stopped before the guest is
 	// restored to a checkpoint.
 	watch *harness.Watcher
-	// kept is the guest's last report before the checkpoint named keptName was taken. That
-	// checkpoint exists for the whole test.
+	// The kept field is the guest's last counter report from before the checkpoint named keptName
+	// was taken. That checkpoint exists for the whole test.
 	kept counter.Report
 }
 
@@ -62,8 +62,9 @@ func (r machineRecords) newest() *argonv1.Checkpoint {
 	return c
 }
 
-// Each of these predicates reports whether the records show that an operation has reached a step at
-// which a fault is injected.
+// Each of these predicates identifies one step of an operation, at which the test can inject a
+// fault. A predicate reports whether the machine's records show that the operation has reached the
+// step.
 var (
 	memorySaveStarted     = func(r machineRecords) bool { return r.newest().GetState() == cpTaking }
 	diskSnapshotRequested = func(r machineRecords) bool {
@@ -114,7 +115,8 @@ func TestCheckpointFaults(t *testing.T) {
 		do   func(o *checkpointFixture, via, to *devcluster.Server) error
 		at   string
 		step func(machineRecords) bool
-		// some lists the faults that are injected by default, when -all-faults is not set.
+		// The "some" field lists the faults that are injected by default, when -all-faults is not
+		// set.
 		some []fault
 	}{
 		{"checkpoint", isRunning, checkpointing, "during disk snapshot", diskSnapshotRequested, []fault{daemonDies}},
@@ -317,8 +319,8 @@ func (o *checkpointFixture) settle() {
 	awaitSingleGuest(o.Cluster)
 }
 
-// verify checks the guest's data and the complete and incomplete checkpoints after a fault.
-// wentBack is true if the guest was restored to the kept checkpoint.
+// verify checks the guest's data after a fault. It also checks the checkpoints, both complete and
+// incomplete. wentBack is true if the guest was restored to the checkpoint named keptName.
 func (o *checkpointFixture) verify(wentBack bool) {
 	o.T.Helper()
 	s := o.S(1)

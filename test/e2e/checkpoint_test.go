@@ -66,9 +66,9 @@ func TestCheckpoints(t *testing.T) {
 	)
 }
 
-// resumesFromCheckpoint takes a checkpoint of a guest that keeps counting, and later restores it on
-// another server. The guest must have the same boot ID, and the count and disk contents of the
-// checkpoint.
+// resumesFromCheckpoint takes a checkpoint of a guest that keeps incrementing a counter. It later
+// restores the checkpoint on another server. The restored guest must have the same boot ID as
+// before. Its counter and disk contents must be as they were at the checkpoint.
 func resumesFromCheckpoint(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	before := guestReport(c, other)

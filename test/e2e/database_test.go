@@ -92,8 +92,8 @@ func (d *database) write() (stop func()) {
 
 // insert commits consecutive numbers until an error occurs.
 func (d *database) insert(ctx context.Context, conn *pgx.Conn) error {
-	// A commit whose acknowledgement was lost counts as acknowledged once its row has been read
-	// back from the database.
+	// The acknowledgement of a commit may have been lost. Such a commit counts as acknowledged once
+	// its row has been read back from the database.
 	var highest int64
 	if err := conn.QueryRow(ctx, "SELECT coalesce(max(n), 0) FROM t").Scan(&highest); err != nil {
 		return err

@@ -17,9 +17,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// These are the inputs that the test gives to cloud-init, besides the user name and the SSH key.
-// networkConfig names the network interface, and that name takes effect only if cloud-init has read
-// the configuration.
+// These constants are the inputs that the test gives to cloud-init, in addition to the user name
+// and the SSH key. networkConfig sets the name of the network interface. The interface gets that
+// name only if cloud-init has read the configuration.
 const (
 	userData = `#cloud-config
 write_files:
@@ -38,12 +38,13 @@ ethernets:
 `
 )
 
-// TestDebian runs a real Debian guest, which is built from Debian's packages and is unmodified
-// except that some files are omitted. The guest is configured by cloud-init, and its file systems
-// are frozen for a snapshot. Another machine connects by name to the guest's PostgreSQL server
-// (with fsync on), and all transactions must succeed during a live migration under that load.
-// Finally the cluster server that runs the guest is killed, and every acknowledged COMMIT must
-// survive.
+// TestDebian runs a real Debian guest. The guest is built from Debian's packages, and is unmodified
+// except that some files are omitted. The test configures the guest with cloud-init, and freezes
+// its file systems for a snapshot.
+//
+// Another machine then connects by name to the guest's PostgreSQL server, which runs with fsync on.
+// All transactions must succeed while the guest is live-migrated. Finally, the cluster server that
+// runs the guest is killed, and every acknowledged COMMIT must survive.
 func TestDebian(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
@@ -63,9 +64,9 @@ type debian struct {
 	home *devcluster.Server // the server that runs the machine
 	user *sshLogin
 	db   *database
-	// app is the SSH login for the machine that acts as the database client, and the name field is
-	// the database's host name. If networks are unavailable, the client runs on the database
-	// machine itself.
+	// The app field is the SSH login for the machine that acts as the database client. The name
+	// field is the database's host name. If Argon networks are unavailable, the client runs on the
+	// database machine itself.
 	app  *sshLogin
 	name string
 	// machines is the number of machines.
@@ -192,9 +193,9 @@ func needsRecovery(t *testing.T, c *harness.Cluster, s *devcluster.Server, snaps
 	return binary.LittleEndian.Uint32(block[incompatible:])&recoverFlag != 0
 }
 
-// migratesUnderLoad live-migrates the database machine while four clients use it from another
-// machine on the same network. The clients do not use a published port, because such connections
-// are tied to the server that accepted them.
+// migratesUnderLoad live-migrates the database machine while four clients use the database from
+// another machine on the same network. The clients do not use a published port, because a
+// connection to a published port is tied to the server that accepted it.
 func (d *debian) migratesUnderLoad(t *testing.T) {
 	pgbench := "pgbench -h " + d.name + " -U argon "
 	d.app.eventually(t, pgbench+"-i -I dtGp argon >/dev/null 2>&1 && echo filled", "filled") // PostgreSQL generates the data server-side
@@ -237,8 +238,9 @@ func (d *debian) progress(t *testing.T, atLeast int) int {
 	return n
 }
 
-// consistent checks the pgbench invariant: the sums of accounts, tellers and branches all equal the
-// sum of the history. It returns the number of transactions.
+// The consistent method checks the pgbench invariant. The balances in each of the accounts, tellers
+// and branches tables must add up to the total in the history table. The method returns the number
+// of transactions.
 func (d *debian) consistent(t *testing.T) int64 {
 	t.Helper()
 	var accounts, tellers, branches, history, count int64

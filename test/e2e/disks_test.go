@@ -19,10 +19,11 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestMultipleDisks adds disks to two servers and moves a machine's volume onto them by disk class.
-// In turn, a disk becomes slow, hangs, fails and disappears, and each time the replica is rebuilt
-// on another disk of the same server. One disk is temporarily full. The guest and an app must keep
-// counting without losing data.
+// TestMultipleDisks adds disks to two servers and moves a machine's volume onto those disks by disk
+// class. It then injects four disk faults in turn: a disk becomes slow, hangs, fails and
+// disappears. After each fault, the replica must be rebuilt on another disk of the same server. The
+// test also fills one disk temporarily. Throughout, the guest and an app must keep incrementing
+// their counters without losing data.
 func TestMultipleDisks(t *testing.T) {
 	t.Parallel()
 	first, second, third, tiny := harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 1<<30), harness.NewDevice(t, 8<<20)

@@ -63,10 +63,10 @@ func TestOtherServersFail(t *testing.T) {
 	)
 }
 
-// serversDieInTurn kills a server with all its processes while its machine writes. The machine must
-// restart elsewhere with the last acknowledged counter value on its disk, and the server must
-// rejoin when it returns. This is repeated on the machine's new server, so that each failover
-// depends on the previous resync.
+// serversDieInTurn kills a server and all its processes while the machine on that server is
+// writing. The machine must restart elsewhere with the last acknowledged counter value on its disk.
+// The killed server must rejoin when it returns. The test then repeats these steps on the machine's
+// new server, so that each failover depends on the previous resync.
 func serversDieInTurn(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	w := c.Watch(port, c.Servers()...)
 	for range 3 {

@@ -160,10 +160,10 @@ func withReplica(c *harness.Cluster, s *devcluster.Server, volume string, not ..
 	return nil
 }
 
-// TestSectorsDuringRebuild writes single sectors at unaligned offsets during the resync of a
-// returning replica, and then during the rebuild of a new one. In other systems this tore 4 KiB
-// blocks and corrupted file systems with 512-byte sectors: longhorn/longhorn#4354,
-// harvester/harvester#2906.
+// TestSectorsDuringRebuild writes single sectors at offsets that are not aligned to 4 KiB. It does
+// so during the resync of a returning replica, and then during the rebuild of a new replica. In
+// other systems, such writes tore 4 KiB blocks and corrupted file systems that use 512-byte
+// sectors: longhorn/longhorn#4354, harvester/harvester#2906.
 func TestSectorsDuringRebuild(t *testing.T) {
 	t.Parallel()
 	const size, ledger = 128 << 20, 32 << 20
@@ -228,7 +228,8 @@ func TestRebootResyncsIncrementally(t *testing.T) {
 		c.Healthy(home, "data")
 		after, err := away.Received(t.Context())
 		must(t, err)
-		// The limit allows for the 8 MiB range that the writers modify, plus catalog traffic.
+		// The limit on received bytes leaves room for the 8 MiB range that the writers modify, plus
+		// catalog traffic.
 		if got := after - before; got > filled/4 {
 			t.Errorf("power cut %v: server received %d MiB after returning, but only %d MiB were written meanwhile", cut, got>>20, ledger>>20)
 		}
@@ -335,8 +336,9 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 	checkReplicasIdentical(c, home, "data", l)
 }
 
-// checkCloneMatches checks that a clone has the contents that the snapshot model p allows, on each
-// server that has a replica of the clone.
+// checkCloneMatches checks a clone's contents on each server that has a replica of the clone. The
+// contents must be consistent with p, which describes the data that the source snapshot may
+// contain.
 func checkCloneMatches(c *harness.Cluster, s *devcluster.Server, clone string, p *soak.SnapshotModel) {
 	c.T.Helper()
 	c.Healthy(s, clone)
@@ -410,10 +412,10 @@ func TestDamagedLayer(t *testing.T) {
 	}
 }
 
-// TestDamagedSnapshot corrupts one of two replicas, in data that belongs only to a snapshot, and
-// then kills the server of the good replica. The corrupt data must be neither exported nor copied
-// to a new replica. When the good replica returns, the data is copied from there and a scrub
-// repairs the corruption. This is the snapshot equivalent of longhorn/longhorn#1298.
+// TestDamagedSnapshot corrupts snapshot-only data on one of two replicas. It then kills the server
+// of the good replica. The corrupt data must be neither exported nor copied to a new replica. When
+// the good replica returns, the new replica copies the data from it, and a scrub repairs the
+// corrupt replica. This is the snapshot equivalent of longhorn/longhorn#1298.
 func TestDamagedSnapshot(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{ReplicaGrace: durationpb.New(5 * time.Second)}})

@@ -7,9 +7,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestFirewall checks that only sources allowed by the firewall reach a machine, on whichever
-// server it runs. Published ports still forward to the machine, and established connections are
-// kept.
+// TestFirewall checks that a machine accepts traffic only from the sources that its firewall
+// allows, no matter which server runs the machine. Published ports must still forward to the
+// machine, and established connections must stay open.
 func TestFirewall(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -35,7 +35,7 @@ func TestFirewall(t *testing.T) {
 		t.Errorf("trace does not name the denying rule: %v\n%s", err, out)
 	}
 
-	// Allow one port for sources with a label.
+	// Allow traffic to one port from sources that have a given label.
 	c.Argon(s, "firewall", "create", "app-db", "--network", "shop", "--to", "db", "--from", "label:role=app", "--port", "80", "--allow", "--priority", "5")
 	c.Argon(s, "machine", "set", "web", "--label", "role=app")
 	web.Send("until ask; do sleep 1; done; ping -c 1 -W 2 $db || echo let in $((6 * 8))\n")

@@ -84,8 +84,9 @@ func TestHardwareChanges(t *testing.T) {
 		now, _ := w.Last()
 		return now.Boot != boot
 	})
-	// At boot, the guest set its clock from the new server's clock, with one-second precision. An
-	// emulated guest's clock may run slightly fast afterwards, so allow for both errors.
+	// The guest's clock can have two errors, so allow for both. At boot, the guest set its clock
+	// from the new server's clock with only one-second precision. After that, an emulated guest's
+	// clock may run slightly fast.
 	if now, _ := w.Last(); now.Time.Before(killed.Add(-2*time.Second)) || time.Until(now.Time) > time.Minute {
 		t.Errorf("server was killed at %v, but the guest's clock reads %v", killed, now.Time)
 	}

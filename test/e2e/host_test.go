@@ -18,8 +18,8 @@ disk.test -test.v -test.run 'Mount|ConnectionLoss|Cut|Trim|Grow'`
 	t.Log(harness.OnDebian(t, script, tests, "mkfs.ext4", "e2fsck", "resize2fs"))
 }
 
-// TestShimOnDebian checks that a shim whose volumes are kernel NBD devices can be killed at any
-// time, and leaves nothing running or writing.
+// TestShimOnDebian checks that a container's shim can be killed at any time when the container's
+// volumes are kernel NBD devices. Afterwards, nothing may still be running or writing.
 func TestShimOnDebian(t *testing.T) {
 	t.Parallel()
 	tests := harness.StaticTest(t, "container.test", "./internal/app/container")

@@ -73,7 +73,7 @@ func (l *sshLogin) run(command string) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
-// mustRun is like run, but fails the test on error.
+// mustRun is like sshLogin.run, but fails the test on error.
 func (l *sshLogin) mustRun(t *testing.T, command string) string {
 	t.Helper()
 	out, err := l.run(command)

@@ -153,8 +153,9 @@ func TestRemoteAdministrator(t *testing.T) {
 	}
 }
 
-// checkServerList checks that a client certificate is issued together with a list of servers. If
-// one of them does not respond, the client must try the next, and must then update the list.
+// checkServerList checks that a client certificate is issued together with a list of servers. If a
+// listed server does not respond, the client must try the next server, and must then update its
+// list.
 func checkServerList(t *testing.T, certs string, s *devcluster.Server) {
 	t.Helper()
 	list := filepath.Join(certs, "servers")

@@ -51,7 +51,8 @@ var migrationFaults = []struct {
 	do   func(t *testing.T, j *testMigration)
 	// repair undoes the fault. It is nil if recovery is automatic.
 	repair func(t *testing.T, j *testMigration)
-	// root is true if the fault requires network namespaces.
+	// The root field is true if the fault requires network namespaces, and therefore root
+	// privileges.
 	root bool
 	// targetOnly is true if the fault affects only the target server, so the guest must not
 	// restart.
@@ -85,7 +86,8 @@ var migrationFaults = []struct {
 	},
 }
 
-// leader returns the current leader as reported by the third server.
+// leader returns the current leader, as reported by the server that is not involved in the
+// migration.
 func (j *testMigration) leader() *devcluster.Server { return leaderOf(j.c, j.third) }
 
 // TestMigrationFaults injects a fault into one of the participants of a migration, at a chosen
@@ -131,8 +133,8 @@ func TestMigrationFaults(t *testing.T) {
 	}
 }
 
-// startMigration requests a migration. It prefers the leader as the target, so that cutting the
-// link also separates the source from the leader.
+// startMigration requests a live migration. It prefers the cluster's leader as the target server. A
+// test that cuts the link between source and target then also separates the source from the leader.
 func startMigration(t *testing.T, c *harness.Cluster) *testMigration {
 	t.Helper()
 	for _, s := range c.Servers() {
@@ -219,8 +221,9 @@ func refuseMigrations(t *testing.T, c *harness.Cluster) {
 	}
 	c.Argon(other, "machine", "rm", "stopped")
 
-	// A second request is rejected while the first is in progress, unless the first has already
-	// finished. The migration is then cancelled.
+	// A second migration request must be rejected while the first migration is in progress. It is
+	// accepted only if the first migration has already finished. The test then cancels the
+	// migration.
 	c.Argon(other, "machine", "migrate", machine, "--to", other.Name, "--no-wait")
 	if out, err := other.Exec(t.Context(), "machine", "migrate", machine, "--to", third.Name); err == nil {
 		t.Logf("the first migration finished before the second request:\n%s", out)

@@ -11,9 +11,10 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestClients runs third-party NBD clients against a replicated volume, on a server with a replica
-// and on one without. fio writes, trims and flushes at random and verifies the data, qemu-img
-// copies images in both directions, and libnbd checks conformance to the protocol specification.
+// TestClients runs third-party NBD clients against a replicated volume. It runs them on a server
+// that has a replica and on a server that has none. The fio tool issues random writes, trims and
+// flushes, and verifies the data. The qemu-img tool copies images to and from the volume. The
+// libnbd library checks conformance to the protocol specification.
 func TestClients(t *testing.T) {
 	t.Parallel()
 	for name, pkg := range map[string]string{"fio": "fio", "nbdsh": "python3-libnbd", "nbdinfo": "libnbd-bin", "qemu-img": "qemu-utils"} {

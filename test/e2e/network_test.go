@@ -95,7 +95,8 @@ func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	con.Send("while [ -d /sys/class/net/eth1 ]; do sleep 1; done; echo gone $((6 * 6))\n")
 	con.Expect("gone 36")
 
-	// The first NIC of a stopped machine can change networks, here to the default network.
+	// A stopped machine's first NIC can be moved to another network. Here it is moved to the
+	// default network.
 	c.Argon(s, "machine", "stop", "desk", "--force")
 	c.Argon(s, "machine", "set", "desk", "--network", "default")
 	c.Argon(s, "machine", "start", "desk")

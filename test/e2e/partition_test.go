@@ -163,12 +163,13 @@ func quorumLost(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	}
 }
 
-// leaderIsKilled kills the leader while it runs no machine. The machine must not be restarted.
+// leaderIsKilled kills the leader at a time when the leader runs no machine. The test machine,
+// which runs on another server, must not be restarted.
 func leaderIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	leader := leaderOf(c, home)
 	for leader == home {
-		// Kill the server so that both the machine and the leadership move. Repeat until they are
-		// on different servers.
+		// The machine runs on the leader. Kill that server, so that the machine fails over and a
+		// new leader is elected. Repeat until the machine and the leader are on different servers.
 		must(t, home.Kill(t.Context()))
 		next := c.ByName(c.Running(c.Other(home.Name), machine, home.Name))
 		must(t, home.Start(t.Context()))

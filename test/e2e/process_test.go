@@ -38,8 +38,8 @@ func daemonIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	c.Healthy(home, machine)
 }
 
-// supervisorIsKilled kills the supervisor. The guests and the daemon must not outlive it, because
-// nothing would fence them when the lease expires.
+// supervisorIsKilled kills the supervisor. The guests and the daemon must not outlive the
+// supervisor, because nothing would fence them when the server's lease expires.
 func supervisorIsKilled(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	other := c.Other(home.Name)
 	w := c.Watch(port, other)
@@ -135,7 +135,8 @@ func TestSingleServerShutdown(t *testing.T) {
 	con := c.Console(home, machine)
 	con.Expect("boot, counter was 0")
 	must(t, home.Stop(t.Context()))
-	// This is the kernel's last message in a clean shutdown. A killed guest prints nothing.
+	// The expected text is the kernel's last message in a clean shutdown. A killed guest prints
+	// nothing.
 	con.Expect("reboot: Power down")
 	log, err := os.ReadFile(home.LogPath())
 	must(t, err)

@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/test/soak"
 )
 
-// Two of three voters are lost, and the third has all written data. The test recovers the cluster
-// with the survivor as its only voter. The lost servers must be rejected when they return. One of
-// them is then explicitly rejoined and keeps its replica. Finally the catalog is restored from a
-// backup.
+// Two of three voters are lost, and the third voter has all written data. The test recovers the
+// cluster with the survivor as its only voter. The lost servers must be rejected when they return.
+// The test then explicitly rejoins one of them, which must keep its replica. Finally, the test
+// restores the catalog from a backup.
 func TestQuorumLossRecovery(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 3})
@@ -116,7 +116,8 @@ func expectRejected(t *testing.T, c *harness.Cluster, all ...*devcluster.Server)
 	}
 }
 
-// rejoin makes server s join the cluster again, through the other given server.
+// rejoin makes server s join the cluster again. The "at" argument is the cluster member through
+// which s joins.
 func rejoin(c *harness.Cluster, at, s *devcluster.Server) {
 	c.T.Helper()
 	token, err := client.Call(c.T.Context(), c.API(at).Cluster.CreateToken, &argonv1.CreateTokenRequest{})

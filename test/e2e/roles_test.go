@@ -11,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A server without the vote role works like any other: machines and apps run there, migrate, fail
-// over and resume from checkpoints. It cannot be used to administer the cluster, but the voters
-// must accept every request that it needs to run its workloads.
+// A server without the vote role runs workloads like any other server: machines and apps run there,
+// migrate, fail over and resume from checkpoints. Such a server cannot be used to administer the
+// cluster. The voters must still accept every request that the server makes to run its workloads.
 func TestNonVotingServer(t *testing.T) {
 	t.Parallel()
 	c := harness.Up(t, devcluster.Options{Servers: 4, Netns: true})

@@ -63,8 +63,9 @@ func (s *service) stop(cmd *exec.Cmd) {
 	must(s.t, cmd.Wait())
 }
 
-// expectNotification waits for a notification that contains all of the strings in parts. If the
-// first argument is not empty, that text must not appear in any notification up to that point.
+// expectNotification waits for a state notification from the server that contains all of the
+// strings in parts. If the "not" argument is not empty, no notification up to that point may
+// contain its text.
 func (s *service) expectNotification(not string, parts ...string) {
 	s.t.Helper()
 	must(s.t, s.socket.SetReadDeadline(time.Now().Add(harness.Timeout)))

@@ -14,8 +14,8 @@ import (
 
 var tier = flag.String("tier", "", "run one tier of tests: quick, ci or long (default: quick and ci, or the tests that -run selects)")
 
-// quickTier lists the tests that `make test` runs. Together they touch every
-// feature. A test that is in neither list belongs to the ci tier.
+// quickTier lists the tests that `make test` runs. Together they touch every feature. A test that
+// is in neither quickTier nor longTier belongs to the ci tier.
 var quickTier = []string{
 	"TestApply",               // apply, secrets
 	"TestBus",                 // messaging, JetStream
@@ -35,7 +35,7 @@ var longTier = []string{
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
 	// Two power cycles of a whole cluster.
 	"TestClusterShutdown",
-	// Servers nested in an emulated machine.
+	// These tests run inside an emulated machine that acts as the server.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestCgroupV2Only",
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
 	// emulated guests, which takes too long for CI.

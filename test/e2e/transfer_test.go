@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// A machine is exported as an OVA and as a qcow2 image, and imported again from those and from
-// other formats with its disk content intact.
+// The test exports a machine as an OVA and as a qcow2 image. It then imports the machine from those
+// two files and from other formats. The disk content must be intact after each import.
 func TestMachineTransfer(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)

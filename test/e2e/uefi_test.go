@@ -7,8 +7,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// UEFI with Secure Boot starts a signed system. The values that the guest stores in the firmware
-// and the TPM survive a migration and a server failure, and are restored with a checkpoint.
+// A machine with UEFI and Secure Boot boots a signed operating system. The guest stores values in
+// the firmware and in the TPM. Those values must survive a migration and a server failure, and must
+// be restored with a checkpoint.
 func TestUEFI(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Loopback)

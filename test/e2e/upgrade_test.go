@@ -11,8 +11,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Daemons built from this commit and the previous one run in one cluster. A machine keeps writing
-// and fails over between them while daemons are upgraded and downgraded.
+// Daemons built from this commit and from the previous commit run in one cluster. While the test
+// upgrades and downgrades the daemons, a machine keeps writing and fails over between servers with
+// different versions.
 func TestMixedVersionCluster(t *testing.T) {
 	t.Parallel()
 	before, now := previousBinary(t), harness.Binary(t)

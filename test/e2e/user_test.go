@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// asUser calls the given function with the file permissions of the given user ID. The thread cannot
-// regain its privileges, so it is discarded when the goroutine exits.
+// asUser calls the given function on an OS thread that has the file permissions of the given user
+// ID. That thread cannot regain its privileges, so it is discarded when the goroutine exits.
 func asUser(user int, do func() error) error {
 	runtime.LockOSThread() // intentionally never unlocked
 	for _, call := range []struct {

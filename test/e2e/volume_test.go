@@ -167,8 +167,9 @@ func TestFullDisk(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "data")
 	must(t, os.WriteFile(file, data, 0o600))
 
-	// Fill the disk until copying the data would cut into the space that replicas must leave free.
-	// Replicas then stop accepting writes, while the catalog still has space.
+	// Replicas must leave a reserve of disk space free. Fill the disk until writing the test data
+	// would use part of that reserve. Replicas then stop accepting writes, while the catalog still
+	// has space.
 	filler := filepath.Join(dir, "filler")
 	fill(t, dir, filler, 96<<20)
 	copied := make(chan struct{})
@@ -197,8 +198,8 @@ func TestFullDisk(t *testing.T) {
 	c.Healthy(home, "data")
 }
 
-// fill creates a file at the path filler that fills the file system, except for the given number of
-// bytes.
+// fill creates a file that takes all free space in the file system, except for the given number of
+// bytes. The filler argument is the file's path.
 func fill(t *testing.T, dir, filler string, leave uint64) {
 	t.Helper()
 	var st unix.Statfs_t

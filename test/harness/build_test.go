@@ -9,7 +9,8 @@ import (
 
 func TestMakeSerializesBuilds(t *testing.T) {
 	output := filepath.Join(t.TempDir(), "build", "kernel")
-	// This mimics the guest build scripts. mkdir fails if another build is in progress.
+	// This script mimics the guest build scripts. Its mkdir command fails if another build is in
+	// progress.
 	const script = `[ -e "$0" ] || { mkdir "$0.new" && sleep 0.2 && mv "$0.new" "$0"; }`
 	var wg sync.WaitGroup
 	for range 4 {

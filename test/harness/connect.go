@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// Connect runs `argon volume connect` on a server. It returns the URI that the command prints and a
-// function that interrupts the command, which also runs at the end of the test. If no URI is
-// printed, the error contains the command's stderr.
+// Connect runs `argon volume connect` on a server. It returns the URI that the command prints, and
+// a disconnect function that interrupts the command. The disconnect function is also called at the
+// end of the test. If the command prints no URI, the error contains the command's stderr.
 func (c *Cluster) Connect(s *devcluster.Server, volume string) (uri string, disconnect func(), err error) {
 	c.T.Helper()
 	ctx, cancel := context.WithCancel(context.Background())

@@ -28,8 +28,9 @@ type Device struct {
 	Hangs, Fails atomic.Bool
 }
 
-// NewDevice creates an empty device of size bytes. Call it before starting the cluster, so that it
-// is removed after the cluster.
+// NewDevice creates an empty block device of the given size in bytes. Call NewDevice before
+// starting the cluster, so that the test's cleanup removes the device after it has stopped the
+// cluster.
 func NewDevice(t testing.TB, size int64) *Device {
 	t.Helper()
 	NeedRoot(t)

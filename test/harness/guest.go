@@ -100,7 +100,7 @@ func buildGuest(t testing.TB, script, image string, args ...string) {
 
 // watchInterval is how often a Watcher polls the guest. It is slightly shorter than the interval at
 // which the guest increments its counter. Polling faster would be costly, because the emulated
-// guest forks for each request.
+// guest forks a process for each request.
 const watchInterval = 50 * time.Millisecond
 
 // Watcher continuously polls the counter of a test guest, through the guest's published port on

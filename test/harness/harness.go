@@ -165,9 +165,9 @@ func (c *Cluster) down() {
 	}
 }
 
-// checkNoMissedWork fails the test if a server's log shows that the leader missed work. The leader
-// should plan work as soon as the catalog changes, so any work that only its periodic full scan of
-// the catalog finds was missed.
+// checkNoMissedWork fails the test if a server's log shows that the controller missed work. The
+// controller should react to each catalog change immediately. It also scans the whole catalog
+// periodically. Any work that only this scan finds counts as missed.
 func (c *Cluster) checkNoMissedWork() {
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
@@ -261,7 +261,7 @@ func (c *Cluster) API(s *devcluster.Server) *client.Client {
 	return api
 }
 
-// Machine fetches a machine's view from a server.
+// Machine fetches the API's description of the named machine from server s.
 func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.MachineView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
@@ -269,7 +269,7 @@ func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.MachineVi
 	return res.GetMachine(), err
 }
 
-// Volume fetches a volume's view from a server.
+// Volume fetches the API's description of the named volume from server s.
 func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.VolumeView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
@@ -313,8 +313,8 @@ func (c *Cluster) Eventually(what string, f func() bool) {
 }
 
 // Running waits until server s reports that a machine is running, and returns the name of the
-// server that runs it. It keeps waiting while that server is one of those named in the final
-// arguments.
+// server that runs the machine. The final arguments name servers that do not count: Running keeps
+// waiting while the machine runs on one of them.
 func (c *Cluster) Running(s *devcluster.Server, machine string, not ...string) string {
 	c.T.Helper()
 	on := ""
@@ -343,9 +343,9 @@ func (c *Cluster) Healthy(s *devcluster.Server, volume string) {
 	})
 }
 
-// Alive waits until the first server, s, reports that the second server holds its lease. This needs
-// a separate wait, because a server that has just started can respond to requests, and have in-sync
-// replicas, before it has its lease.
+// Alive waits until s reports that the other given server holds its lease. Tests must wait for the
+// lease explicitly. A server that has just started can respond to requests and have in-sync
+// replicas before it has its lease.
 func (c *Cluster) Alive(s, server *devcluster.Server) {
 	c.T.Helper()
 	c.Eventually(server.Name+" has its lease", func() bool {

@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
-// hashScript is the shell script that a Hasher runs in the test guest. The script repeatedly writes
-// blocks to the unpartitioned space at the end of the guest's disk, and reads each block back from
-// the disk before overwriting it in the next round. It publishes the results, and how long each
-// block took according to the guest's clock.
+// hashScript is the shell script that a Hasher runs in the test guest. The script writes blocks, in
+// rounds, to the unpartitioned space at the end of the guest's disk. It reads each block back from
+// the disk before the next round overwrites the block. It publishes the results, including how long
+// each block took by the guest's clock.
 const hashScript = `mkdir -p /run/sums /www
 cat >/run/hash <<'END'
 n=0 bad=0 last=
@@ -142,8 +142,9 @@ func (h *Hasher) Blocks() []Block {
 	return all
 }
 
-// Longest returns the longest duration of any block that completed in the interval (after, until],
-// by the guest's clock.
+// Longest returns the longest time that any block took to write. It considers only the blocks that
+// completed later than the "after" argument and no later than the "until" argument, by the guest's
+// clock.
 func Longest(blocks []Block, after, until time.Duration) time.Duration {
 	var longest time.Duration
 	for _, b := range blocks {

@@ -11,8 +11,8 @@ import (
 type Migration struct {
 	// Took is the time from the request until the machine resumed on the destination.
 	Took time.Duration
-	// Downtime is how long the machine was paused according to the servers' clocks. QEMU is the
-	// downtime reported by QEMU, which covers only its own part.
+	// Downtime is how long the machine was paused, according to the servers' clocks. The QEMU field
+	// is the downtime that QEMU reports, which covers only QEMU's part of the pause.
 	Downtime, QEMU time.Duration
 	// Resumed is when the machine resumed.
 	Resumed time.Time

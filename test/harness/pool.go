@@ -18,7 +18,8 @@ const (
 	sharedServers = 3
 	// maxIdle is the maximum number of idle clusters in a Pool. Even idle clusters use CPU.
 	maxIdle = 2
-	// resetTimeout bounds a reset. A cluster that exceeds it is replaced.
+	// resetTimeout limits how long the Pool may take to reset a cluster between tests. If the reset
+	// takes longer, the cluster is replaced.
 	resetTimeout = time.Minute
 )
 
@@ -44,13 +45,12 @@ type pooled struct {
 	network Network
 }
 
-// Get returns a cluster that has all its servers running and no workloads,
-// volumes, images, secrets or extra networks. When the test has passed, the
-// cluster is reset and returned to the pool.
+// Get returns a cluster that has all its servers running and no workloads, volumes, images, secrets
+// or extra networks. When the test has passed, the cluster is reset and returned to the pool.
 //
-// The test may create objects and kill servers. A test that changes settings,
-// membership, labels, disks or files, leaves a link cut, or asserts on the
-// whole event history must call Up instead.
+// The test is allowed to create objects and kill servers. It must call Up instead of Get in three
+// cases: if it changes settings, membership, labels, disks or files; if it leaves a network link
+// cut; or if it checks the whole event history.
 func (p *Pool) Get(t testing.TB, network Network) *Cluster {
 	t.Helper()
 	if network == Namespaces {

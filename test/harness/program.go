@@ -63,7 +63,7 @@ var built = struct {
 	paths map[string]bool
 }{paths: map[string]bool{}}
 
-// AppView fetches an app's view from a server.
+// AppView fetches the API's description of the named app from server s.
 func (c *Cluster) AppView(s *devcluster.Server, name string) (*argonv1.AppView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
@@ -117,9 +117,9 @@ type Run struct {
 	LongestPause time.Duration
 }
 
-// Runs returns when an app instance ran, for each of its executions on any server. It reads the
-// container logs written by the shims, so the result does not depend on the state that any server
-// had recorded at the time.
+// Runs returns the time interval of each execution of an app instance, on any server. It reads the
+// intervals from the container logs that the shims write. The result therefore does not depend on
+// the state that the servers had recorded at the time.
 func (c *Cluster) Runs(instanceID string) map[string]Run {
 	c.T.Helper()
 	return c.RunsSince(instanceID, time.Time{})

@@ -68,7 +68,7 @@ func (h *host) has(path string) bool {
 	return err == nil
 }
 
-// runOutside runs a command on the machine that runs the test.
+// runOutside runs a command on the computer that runs the test, outside the simulated host.
 func (h *host) runOutside(args ...string) string {
 	h.t.Helper()
 	out, err := exec.CommandContext(h.t.Context(), args[0], args[1:]...).CombinedOutput()

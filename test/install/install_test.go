@@ -1,8 +1,8 @@
-// Package install_test runs the commands of the getting-started guide on fresh Debian servers, up
-// to a machine that survives a server failure.
+// Package install_test runs the commands of the getting-started guide on fresh Debian servers. The
+// scenario ends with a machine that survives a server failure.
 //
-// It contains that one scenario and the simulated hosts, which run systemd in namespaces. Tests of
-// an installed cluster belong in test/e2e.
+// The package contains that one scenario and the simulated hosts, which run systemd in namespaces.
+// Tests of an installed cluster belong in test/e2e.
 package install_test
 
 import (
@@ -204,7 +204,8 @@ func (g *guideRunner) follow(s step) {
 }
 
 // checkRejectsWrongPin runs the join command with a pinned public key hash that does not match the
-// server's key, and checks that nothing downloaded from the server is executed.
+// server's key. It checks that the joining host executes nothing that was downloaded from that
+// server.
 func (g *guideRunner) checkRejectsWrongPin(h *host) {
 	g.t.Helper()
 	other := regexp.MustCompile(`sha256//\S+`).ReplaceAllString(g.join, "sha256//"+strings.Repeat("A", 43)+"=")

@@ -105,8 +105,9 @@ func callServices(method, path, body string) error {
 	return nil
 }
 
-// counted holds the latest report that the count function has published. It has the same format as
-// the reports of the test guest that increments a counter (internal/cli/devcluster/counter).
+// The counted variable holds the latest report that the count function has published. The report
+// has the same format as those of the test guest that increments a counter
+// (internal/cli/devcluster/counter).
 var counted atomic.Pointer[[]byte]
 
 // count keeps incrementing the number in its volume, and publishes each value once it is durable.

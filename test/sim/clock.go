@@ -5,12 +5,13 @@ import (
 	"time"
 )
 
-// clock is the time source for the simulated cluster's records and the controller's plans. It can
-// run faster than real time, and never jumps. It is safe for concurrent use.
+// clock is the simulated cluster's time source. The timestamps in catalog records and the
+// controller's decisions use it. It can run faster than real time, and never jumps. It is safe for
+// concurrent use.
 type clock struct {
 	mu sync.Mutex
-	// ahead is the clock's offset from real time, as of the time in the "since" field. After that
-	// time, the offset grows each real second by the number of seconds in the "gains" field.
+	// The "ahead" field is how far the clock was ahead of real time at the instant clock.since.
+	// From that instant on, the offset grows by clock.gains seconds per real second.
 	ahead time.Duration
 	since time.Time
 	gains int
@@ -28,10 +29,10 @@ func (c *clock) offsetLocked(now time.Time) time.Duration {
 	return c.ahead + time.Duration(c.gains)*now.Sub(c.since)
 }
 
-// Compress speeds up the clock of the leader and the agents by the given factor, so that grace
-// periods, hold times and the balancer's rate limit expire sooner. A factor of 1 restores real
-// time. Leases are not sped up, because etcd times them. The servers' periodic writes are not sped
-// up either.
+// Compress speeds up the simulated clock by the given factor. The leader and the agents use that
+// clock, so their grace periods and hold times expire sooner, as does the rate limit on
+// rebalancing. A factor of 1 restores real time. Leases are not sped up, because etcd times them.
+// The servers' periodic writes are not sped up either.
 func (w *World) Compress(factor int) {
 	c := &w.clock
 	c.mu.Lock()

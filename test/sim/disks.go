@@ -31,9 +31,9 @@ func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	return s.store.PutVolumeStatus(ctx, serving(volumeID))
 }
 
-// shouldResync reports whether this server is responsible for updating a volume's replicas. The
-// primary is responsible if the volume is attached. Otherwise the server with the first in-sync
-// replica is.
+// shouldResync reports whether this server is responsible for updating a volume's replicas. If the
+// volume is attached, its primary is responsible. Otherwise the server with the first in-sync
+// replica is responsible.
 func (s *server) shouldResync(v *argonv1.Volume) bool {
 	primary := v.GetAttachment().GetServerId()
 	if primary == "" || primary != s.id && !s.w.reaches(primary) && v.GetAttachment().GetMachineId() == "" {

@@ -225,8 +225,8 @@ func (w *World) FirstPlan() time.Duration {
 type Takeover struct{ Elected, Planned time.Duration }
 
 // KillLeader cuts the power of the leader, including its etcd member. It returns when the leader's
-// lease has expired. If the election caused any other server to lose its lease, that lease has also
-// expired by then.
+// lease has expired. The resulting election may make other servers lose their leases. Those leases
+// have also expired by the time KillLeader returns.
 func (w *World) KillLeader(ctx context.Context) (Takeover, error) {
 	old, began := w.leader(), time.Now()
 	if err := w.killVoter(ctx, old); err != nil {

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// batch is the number of records per transaction. etcd would accept four times as many, but a
-	// slow host then needs seconds per batch and exceeds the catalog's timeout.
+	// batch is the number of records per transaction. etcd would accept four times as many, but on
+	// a slow host such a transaction takes seconds and exceeds the catalog's timeout.
 	batch = 100
 	// writers is the number of concurrent writers. More would only wait for each other.
 	writers = 2

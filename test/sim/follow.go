@@ -16,15 +16,16 @@ import (
 
 // This file distributes the catalog to the simulated servers, using the real code but no network.
 
-// pollInterval returns how long a stub agent waits without updates before it polls the server that
-// sends it the catalog. A real catalog.View uses the same interval.
+// pollInterval returns how long a stub agent waits for a catalog update. If none arrives in that
+// time, the agent polls the voter or relay from which it streams the catalog. A real catalog.View
+// uses the same interval.
 func (w *World) pollInterval() time.Duration {
 	return catalog.ScaleTimeout(time.Second, w.opts.Servers)
 }
 
-// serve streams the catalog from a voter or a relay to a server until either side stops. A
-// simulated relay reads from a voter's in-memory copy of the catalog (its view) instead of keeping
-// its own, because the copies would be identical and a dozen of them would not fit in memory.
+// serve streams the catalog from a voter or a relay to a server, until either side stops. A
+// simulated relay does not keep its own in-memory copy of the catalog, but reads a voter's copy.
+// The relays' copies would be identical, and a dozen of them would not fit in memory.
 func (w *World) serve(ctx context.Context, sourceID, serverID string, requests catalog.Requests, answers catalog.Responses) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -114,7 +115,8 @@ type stubStream struct {
 	updated  chan struct{}
 	asked    bool
 	revision atomic.Int64
-	// machines and volumes are the server's records. They are nil until the first response.
+	// The machines and volumes fields hold the records of the server's machines and volumes. Both
+	// are nil until the first response arrives on the catalog stream.
 	machines map[string]*argonv1.Machine
 	volumes  map[string]*argonv1.Volume
 }
@@ -141,9 +143,9 @@ func (t *stubStream) Receive() (*argonv1.FollowCatalogRequest, error) {
 	return &argonv1.FollowCatalogRequest{Revision: max(t.revision.Load(), t.server.wanted.Load())}, nil
 }
 
-// Send implements catalog.Responses. It keeps only the records of the server's machines and
-// volumes, and shares them with the sender instead of copying them, because thousands of complete
-// catalog.View caches would not fit in one process.
+// Send implements catalog.Responses. It keeps only the records of this server's machines and
+// volumes, and it shares those records with the sender instead of copying them. Both measures save
+// memory: thousands of complete catalog.View caches would not fit in one process.
 func (t *stubStream) Send(res *argonv1.FollowCatalogResponse) error {
 	s := t.server
 	if t.machines == nil {

@@ -36,8 +36,8 @@ type host struct {
 	held map[string]*attachment // held is keyed by volume ID.
 }
 
-// newHost returns a host with the replicas that st places on the server. Its agent starts the
-// guests.
+// newHost returns a host that has the replicas that the catalog state st assigns to the server. The
+// host's agent starts the guests.
 func newHost(on *server, st *catalog.State) *host {
 	h := &host{server: on, replicas: replicas{of: map[string][]uint32{}}, held: map[string]*attachment{}}
 	for v := range st.VolumesOn(h.id) {

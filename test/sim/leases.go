@@ -36,9 +36,9 @@ func (w *World) Lapses() int {
 	return n
 }
 
-// Margin returns the shortest time by which any lease renewal beat its deadline since the previous
-// call. It is negative if a renewal missed its deadline. The first call only starts the
-// measurement.
+// Margin returns the least time that was left until a lease's deadline when the lease was renewed.
+// It covers all renewals since the previous call to Margin. The result is negative if a renewal
+// missed its deadline. The first call only starts the measurement.
 func (w *World) Margin() time.Duration {
 	w.renewals.mu.Lock()
 	defer w.renewals.mu.Unlock()

@@ -30,8 +30,8 @@ type server struct {
 	typed *confined.Client // nil unless the server is confined
 	actor actor
 
-	// The life field holds a context that lasts until the server stops, and the stop function
-	// cancels that context. The up field is true while other servers can reach this server.
+	// The life field is a context that lasts until the server stops. The stop field cancels that
+	// context. The up field is true while other servers can reach this server.
 	stop  context.CancelFunc
 	life  atomic.Pointer[context.Context]
 	up    atomic.Bool
@@ -54,7 +54,8 @@ type actor interface {
 	synced() bool
 	// sync waits until the actor's records reflect every write that completed before the call.
 	sync(ctx context.Context) error
-	// has reports whether a machine's guest is present. endGuests stops all guests.
+	// The has method reports whether a machine's guest is present on the server. The endGuests
+	// method stops all guests.
 	has(machineID string) bool
 	endGuests()
 	// endSuperseded stops the guests whose assignment has changed, and returns the machines of the
@@ -91,8 +92,8 @@ func (s *server) start() {
 	s.loops.Go(func() { s.every(ctx, max(5*time.Second, record.ReportPause(s.w.opts.Servers)), s.reportLoad) })
 }
 
-// every calls the write callback at the given interval, except while MeasureLeases has suspended
-// periodic writes.
+// The every method calls the write callback at the given interval. It skips the calls while
+// MeasureLeases has suspended periodic writes.
 func (s *server) every(ctx context.Context, interval time.Duration, write func(context.Context) error) {
 	for pause := rand.N(interval); backoff.Sleep(ctx, pause) == nil; pause = interval {
 		if s.w.quiet.Load() {

@@ -18,9 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// stubAgent replaces the agent on most servers of a large simulated cluster, because two cores
-// cannot run 5,000 agents that each track all servers. It writes the same workload records as an
-// agent.
+// stubAgent replaces the real agent on most servers of a large simulated cluster. The stub is
+// needed because two CPU cores cannot run 5,000 real agents, each of which tracks all servers. It
+// writes the same workload records as a real agent.
 type stubAgent struct {
 	*server
 	unanswered atomic.Int32 // unanswered counts consecutive jobs for which the catalog was unavailable.
@@ -36,8 +36,8 @@ type stubAgent struct {
 	volumes  map[string]*argonv1.Volume
 	// guests maps the running guests to their epochs.
 	guests map[string]uint64
-	// busy has an entry for each reconciliation task (job) that is running. The value is true if
-	// the task was needed again while it was running.
+	// The busy map has an entry for each reconciliation task (job) that is running. The value is
+	// true if the same task became due again while it was running.
 	busy map[string]bool
 }
 

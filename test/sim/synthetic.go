@@ -85,9 +85,9 @@ func syntheticServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 	}
 }
 
-// syntheticVolume returns the record of volume v. The volumes of one server have their second
-// replicas on different servers, so that the rebuild after a server failure reads from many
-// servers.
+// syntheticVolume returns the record of volume number v. Volumes whose first replicas share a
+// server have their second replicas spread over different servers. When that server fails, the
+// rebuild therefore reads from many servers.
 func syntheticVolume(meta *argonv1.Meta, v, servers int) *argonv1.Volume {
 	r := &argonv1.Volume{
 		Meta: meta, SizeBytes: 10 << 30, DesiredReplicas: 2, NextReplicaId: 3, Epoch: 1, Generation: 2, Clean: true,

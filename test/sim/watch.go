@@ -37,8 +37,9 @@ type watch struct {
 	tally   Tally
 	at      time.Time
 	changed chan struct{}
-	// faults counts the times that servers have failed or recovered. The tallied field is the value
-	// of that counter when the Tally was last computed, so the Tally is stale if the two differ.
+	// The faults field counts server failures and recoveries. The tallied field is the value that
+	// the counter had when the Tally was last computed. The Tally is stale if the two fields
+	// differ.
 	faults, tallied int
 	dirtyServers    []string // dirtyServers lists the servers that have failed or returned since the last update.
 	// peak is the highest number of writes per second since Peak was last called.
@@ -106,8 +107,9 @@ func (t *watch) run() {
 	}
 }
 
-// update recomputes the Tally for the records that have changed and for the servers in dirtyIDs. It
-// saves faultCount as the number of server failures and recoveries that the Tally reflects.
+// update recomputes the Tally for the records that have changed and for the servers in dirtyIDs.
+// The faultCount argument is the number of server failures and recoveries so far. The method saves
+// that number to record how current the Tally is.
 func (t *watch) update(st *catalog.State, changes catalog.Changes, faultCount int, dirtyIDs []string) {
 	for _, id := range dirtyIDs {
 		for m := range st.MachinesOn(id) {

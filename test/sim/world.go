@@ -40,9 +40,9 @@ type Options struct {
 	// Each confined server has its own certificate and connections, and accesses the catalog
 	// through typed RPCs instead of etcd.
 	Confined bool
-	// Unshared gives each server its own certificate and connections even if it is not confined, so
-	// that results can be compared with a run that sets Confined. Either option needs two file
-	// descriptors for every pair of a server and a voter.
+	// Unshared gives each server its own certificate and connections, even if the server is not
+	// confined. That makes the results comparable with a run that sets Confined. Both Unshared and
+	// Confined need two file descriptors for every pair of a server and a voter.
 	Unshared bool
 	// Settings are the cluster's settings. Scrubbing is always disabled.
 	Settings *argonv1.Settings
@@ -66,18 +66,18 @@ const (
 // World is a simulated cluster in this process. Its methods must be called from one goroutine.
 type World struct {
 	opts Options
-	// settled is a context that is canceled once all voters have joined. filled is a channel that
-	// is closed when the servers are up and the controller may start.
+	// The settled field is a context that is canceled once all voters have joined. The filled field
+	// is a channel that is closed when the servers are up and the controller is allowed to start.
 	settled context.Context
 	settle  context.CancelFunc
 	filled  chan struct{}
-	// running is canceled to stop all servers.
+	// The running field is a context. Canceling it stops all servers.
 	running context.Context
 	end     context.CancelFunc
 
 	clients []*clientv3.Client
-	// shared is the etcd client to give to the next server. sharers counts all servers that use a
-	// shared client.
+	// The shared field is the etcd client to give to the next server. The sharers field counts all
+	// servers that use a shared client.
 	shared  *clientv3.Client
 	sharers int
 	// quiet suspends the servers' periodic writes.

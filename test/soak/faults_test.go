@@ -176,9 +176,10 @@ func (w *soakEnv) start(ctx context.Context, rng *rand.Rand, on []*devcluster.Se
 	return err
 }
 
-// cutPower cuts the power of the given servers. Acknowledged but unflushed writes must survive if
-// an in-sync replica on a fault-free server has them. If such a replica is not known to exist,
-// cutPower increments w.cuts, which tells the I/O jobs that only flushed writes must survive.
+// cutPower cuts the power of the given servers. Acknowledged but unflushed writes must survive the
+// cut if an in-sync replica on a fault-free server has them. If cutPower cannot be sure that such a
+// replica exists, it increments w.cuts. The increment tells the I/O jobs that only flushed writes
+// must survive.
 func (w *soakEnv) cutPower(ctx context.Context, on []*devcluster.Server) error {
 	sure := len(on) == 1 && !w.othersFaulty(on[0])
 	for _, j := range w.jobs {

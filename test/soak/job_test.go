@@ -28,9 +28,9 @@ const (
 	// stallTimeout is how long I/O to a volume may make no progress before the job attaches the
 	// volume on another server.
 	stallTimeout = 20 * time.Second
-	// fioRoundTimeout bounds one round of fio writes and verification, which normally takes
-	// seconds. If it expires while the Ledger's requests to the same volume still complete, the
-	// volume has left a fio request unanswered.
+	// fioRoundTimeout limits one round of fio writes and verification, which normally takes
+	// seconds. The test's Ledger sends its own requests to the same volume. If those requests still
+	// complete when the timeout expires, the volume must have left a fio request unanswered.
 	fioRoundTimeout = 2 * time.Minute
 )
 
@@ -45,8 +45,8 @@ type job struct {
 	size   int64 // size that the operator has requested
 	cuts   uint64
 
-	// using is locked while the volume is in use. A send on stopSession asks the current session to
-	// end.
+	// The "using" mutex is locked while the job is using the volume. A send on the stopSession
+	// channel asks the job to end its current I/O session.
 	using       sync.Mutex
 	stopSession chan struct{}
 
@@ -99,9 +99,9 @@ func (j *job) run(ctx context.Context) {
 	}
 }
 
-// notePowerCuts informs the Ledger of the power cuts since the previous call. That includes cuts
-// while the job was not connected to the volume, because its last connection might have ended
-// uncleanly.
+// notePowerCuts informs the Ledger of the power cuts since the previous call. Cuts that happened
+// while the job was disconnected from the volume also count, because the job's last connection
+// might have ended uncleanly.
 func (j *job) notePowerCuts() {
 	if now := j.w.cuts.Load(); now != j.cuts {
 		j.cuts = now

@@ -22,14 +22,14 @@ const (
 	keyLifetime = 8 * time.Second
 	// requestTimeout bounds a request through an app instance.
 	requestTimeout = 3 * time.Second
-	// keyPause is the delay between two requests of an instance. unansweredPause is added after a
-	// request without a response.
+	// keyPause is the delay between two key-value requests of one instance. After a request that
+	// got no response, the instance waits for an additional unansweredPause.
 	keyPause, unansweredPause = 50 * time.Millisecond, 500 * time.Millisecond
 )
 
-// kvWorkload is an app with an instance on each server. All instances read and write one key at a
-// time while servers fail. Each key's history must be linearizable, which implies that no
-// acknowledged write is lost.
+// kvWorkload is an app with an instance on each server. While servers fail, all instances read and
+// write the same key, and periodically move on to a new key. Each key's history must be
+// linearizable, which implies that no acknowledged write is lost.
 type kvWorkload struct {
 	w *soakEnv
 	// instances maps server names to instance IDs.

@@ -17,7 +17,7 @@ import (
 // CellSize is the unit that a Ledger tracks, in bytes. It is one sector.
 const CellSize = 512
 
-// maxCells is the maximum length of a request, in cells.
+// maxCells is the maximum length of a request, in sectors (cells).
 const maxCells = 128
 
 // Ledger is a model of a volume's expected contents. It generates writes of numbered records to the
@@ -46,7 +46,7 @@ type Ledger struct {
 // Stats counts a ledger's operations.
 type Stats struct{ Writes, Reads, Flushes, Unknown, Cells uint64 }
 
-// cell is the write history of one cell.
+// cell is the write history of one sector that the Ledger tracks.
 type cell struct {
 	busy    bool
 	flushed *mark   // newest record covered by a flush
@@ -237,10 +237,10 @@ func (l *Ledger) Observe(first int, data []byte) error {
 	return l.observe(first, data)
 }
 
-// Cells returns the number of cells.
+// Cells returns the number of sectors that the Ledger tracks.
 func (l *Ledger) Cells() int { return len(l.cells) }
 
-// Off returns the byte offset of a cell.
+// Off returns the byte offset of the tracked sector with the given index.
 func (l *Ledger) Off(cell int) int64 { return l.off + int64(cell)*CellSize }
 
 // Stats returns the current counters.

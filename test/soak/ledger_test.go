@@ -15,7 +15,7 @@ type ledgerFixture struct {
 
 func newLedgerFixture(t *testing.T) ledgerFixture { return ledgerFixture{t, NewLedger(7, 4096, 1, 1)} }
 
-// begin starts an operation of the given kind on the cell.
+// begin starts an operation of the given kind on the fixture's only sector.
 func (b ledgerFixture) begin(kind Kind) *Op {
 	b.Helper()
 	for {

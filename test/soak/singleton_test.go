@@ -9,14 +9,14 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// singletonWorkload is a singleton app that increments a counter on its volume. Despite any faults,
-// every count that the app has synced and reported must still be on the volume at the app's next
-// start, and two instances must never run at once.
+// singletonWorkload is a singleton app that increments a counter on its volume. Two guarantees must
+// hold despite any faults. A counter value that the app has synced and reported must still be on
+// the volume when the app next starts. Two instances of the app must never run at once.
 type singletonWorkload struct {
 	w        *soakEnv
 	id, name string
-	// reported is the highest count that the app has reported. starts is the number of observed
-	// starts.
+	// The reported field is the highest counter value that the app has reported. The starts field
+	// is the number of times that the test has seen the app start.
 	reported atomic.Uint64
 	starts   int
 }

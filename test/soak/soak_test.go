@@ -151,8 +151,8 @@ func (w *soakEnv) awaitRecovery() {
 	}
 }
 
-// check reads an idle volume on each server that has a replica, so that reads are served by that
-// replica. All replicas must match the ledger and each other.
+// check reads an idle volume once on each server that has a replica, so that each pass reads that
+// server's own replica. All replicas must match the Ledger and each other.
 func (w *soakEnv) check(j *job) {
 	w.Healthy(w.S(1), j.name)
 	v, err := w.Volume(w.S(1), j.name)

@@ -95,8 +95,9 @@ type App struct {
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	// A rolling update is in progress. AppSpec.on_update_failure decides what happens if it fails.
 	Updating bool `protobuf:"varint,7,opt,name=updating,proto3" json:"updating,omitempty"`
-	// These fields apply only to a job. They are the number of runs started so far, the time when the
-	// last run started, and the time when all tasks of that run had ended.
+	// These fields apply only to a job. The run field counts the runs that have started so far. The
+	// other two fields are the start time and the end time of the last run. A run ends when all of
+	// its tasks have ended.
 	Run        uint32                 `protobuf:"varint,8,opt,name=run,proto3" json:"run,omitempty"`
 	RunStarted *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=run_started,json=runStarted,proto3" json:"run_started,omitempty"`
 	RunEnded   *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=run_ended,json=runEnded,proto3" json:"run_ended,omitempty"`
@@ -242,8 +243,9 @@ type AppSpec struct {
 	ServerLabels map[string]string `protobuf:"bytes,7,rep,name=server_labels,json=serverLabels,proto3" json:"server_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// If set, the instances are the tasks of a job. Otherwise they run continuously.
 	Job *Job `protobuf:"bytes,8,opt,name=job,proto3" json:"job,omitempty"`
-	// The minimum number of instances that keep running during updates and drains. If it is 0, a tenth
-	// of the instances may be down at once, or one instance if there are fewer than twenty.
+	// The minimum number of instances that keep running during updates and drains. If this field is
+	// 0, up to a tenth of the instances may be down at once. For an app with fewer than twenty
+	// instances, that default limit is one instance.
 	MinAvailable uint32 `protobuf:"varint,9,opt,name=min_available,json=minAvailable,proto3" json:"min_available,omitempty"`
 	// The names of the apps that may join this app's messaging group (Container.messaging_group).
 	// Changing the list does not cause instances to be replaced, and rolling the app back does not
@@ -481,9 +483,9 @@ type AppVolume struct {
 	Name     string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Path     string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// If the volume does not exist, it is created with this size (default 10 GiB) and replica count
-	// (default 2), or as a local volume on the instance's server. An existing volume of the app that is
-	// smaller than size_bytes is grown.
+	// The settings with which the volume is created if it does not exist: its size (default 10 GiB),
+	// its replica count (default 2), and whether it is a local volume on the instance's server. If
+	// the app's volume already exists and is smaller than size_bytes, the volume is grown.
 	SizeBytes uint64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Replicas  uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	Local     bool   `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`

@@ -24,9 +24,9 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// FollowCatalogRequest asks how far the stream has progressed, as a catalog revision. The response
-// is sent as soon as the streamed records are up to date with the revision in the request. The
-// first request also starts the stream.
+// FollowCatalogRequest asks for the catalog revision that the stream has reached. The response is
+// sent as soon as the streamed records are up to date with the revision in the request. The first
+// request also starts the stream.
 type FollowCatalogRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`

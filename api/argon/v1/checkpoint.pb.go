@@ -96,8 +96,9 @@ const (
 	CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL CheckpointPurpose = 1
 	// Taken on a schedule, and pruned when newer ones exist.
 	CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED CheckpointPurpose = 2
-	// Holds a suspended machine. It has no snapshots, because the disks are not written during
-	// suspension, and is removed when the machine resumes.
+	// The checkpoint holds the state of a suspended machine. It has no disk snapshots, because a
+	// suspended machine does not write to its disks. The checkpoint is removed when the machine
+	// resumes.
 	CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND CheckpointPurpose = 3
 )
 
@@ -169,7 +170,8 @@ type Checkpoint struct {
 	// The size of the memory stream before and after compression.
 	MemoryBytes uint64 `protobuf:"varint,14,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	StoredBytes uint64 `protobuf:"varint,15,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
-	// If the machine had to stay paused until its memory was written, the reason.
+	// The reason why the machine had to stay paused until its memory was written. Empty if the
+	// machine did not have to stay paused.
 	PauseReason   string `protobuf:"bytes,16,opt,name=pause_reason,json=pauseReason,proto3" json:"pause_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

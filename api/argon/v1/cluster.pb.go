@@ -155,9 +155,9 @@ type Cluster struct {
 	// The CAs that the cluster had before it was recovered or restored. A certificate from one of
 	// them proves that a server was a member of the cluster.
 	FormerCaCertificatesPem []string `protobuf:"bytes,8,rep,name=former_ca_certificates_pem,json=formerCaCertificatesPem,proto3" json:"former_ca_certificates_pem,omitempty"`
-	// A certificate chain that links the cluster's successive CAs: the key of each CA except the
-	// first is certified by the preceding CA. The chain includes CAs that were created by a rotation
-	// (ca_rotation). It proves to a server with an older CA that the cluster has since been recovered
+	// A certificate chain that links the cluster's successive CAs. In the chain, each CA certifies
+	// the key of the next CA. The chain includes CAs that were created by a rotation (ca_rotation). A
+	// server that has an older CA uses the chain as proof that the cluster has since been recovered
 	// or restored.
 	SuccessionCertificatesPem []string `protobuf:"bytes,9,rep,name=succession_certificates_pem,json=successionCertificatesPem,proto3" json:"succession_certificates_pem,omitempty"`
 	// The etcd cluster that stores app data, separate from the catalog. Unset until an app needs it.
@@ -168,12 +168,14 @@ type Cluster struct {
 	// The ID of the key that replaces secret_key_id once every server that is not confined has stored
 	// it. Empty if no rotation is pending.
 	NextSecretKeyId string `protobuf:"bytes,20,opt,name=next_secret_key_id,json=nextSecretKeyId,proto3" json:"next_secret_key_id,omitempty"`
-	// The previous key, until all secrets are re-encrypted. Empty afterwards.
+	// The ID of the previous secret encryption key. It is cleared once all secrets have been
+	// re-encrypted with the new key.
 	FormerSecretKeyId string `protobuf:"bytes,21,opt,name=former_secret_key_id,json=formerSecretKeyId,proto3" json:"former_secret_key_id,omitempty"`
 	// The most recently retired keys, which servers must delete.
 	ForgottenSecretKeyIds []string `protobuf:"bytes,22,rep,name=forgotten_secret_key_ids,json=forgottenSecretKeyIds,proto3" json:"forgotten_secret_key_ids,omitempty"`
-	// The seed from which the CA for app certificates is derived. It is unset if the secret
-	// encryption key has never been rotated, in which case the seed is derived from that key.
+	// The seed from which the CA for app certificates is derived. This field is unset until the
+	// secret encryption key is first rotated. While it is unset, the seed is derived from the secret
+	// encryption key.
 	AppsCa *SecretValue `protobuf:"bytes,23,opt,name=apps_ca,json=appsCa,proto3" json:"apps_ca,omitempty"`
 	// The time at which a one-time rebalance was requested. Such a rebalance makes all proposed moves
 	// regardless of the settings. Unset if none is in progress.
@@ -646,10 +648,10 @@ type Settings struct {
 	BalanceBytesPerSecond uint64 `protobuf:"varint,10,opt,name=balance_bytes_per_second,json=balanceBytesPerSecond,proto3" json:"balance_bytes_per_second,omitempty"`
 	// The maximum number of concurrent moves into or out of a zone [8].
 	BalanceLinkMoves uint32 `protobuf:"varint,11,opt,name=balance_link_moves,json=balanceLinkMoves,proto3" json:"balance_link_moves,omitempty"`
-	// An allowlist of IP addresses, CIDR prefixes and host names that servers may download images from
-	// even though they are not public (loopback, link-local, private, or a server's own address). Each
-	// entry may have a port, such as "registry.lan:5000". If the list is empty, only public addresses
-	// are allowed.
+	// An allowlist of non-public hosts from which servers may download images. Loopback, link-local
+	// and private addresses are non-public, and so is a server's own address. Each entry is an IP
+	// address, a CIDR prefix or a host name, with an optional port, such as "registry.lan:5000". If
+	// the list is empty, only public addresses are allowed.
 	ImportAllow   []string `protobuf:"bytes,70,rep,name=import_allow,json=importAllow,proto3" json:"import_allow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -907,9 +909,9 @@ type ClientCertificate struct {
 	Client  string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
 	Created *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=created,proto3" json:"created,omitempty"`
 	Expires *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=expires,proto3" json:"expires,omitempty"`
-	// Who requested the certificate: "client alice", or "server s1" for the local socket. It is empty
-	// if the certificate had no record, and this record was created later when the certificate was
-	// used.
+	// Who requested the certificate: "client alice", or "server s1" for a request on the local
+	// socket. A certificate that has no record gets one when the certificate is used. In such a
+	// record, this field is empty.
 	IssuedBy string `protobuf:"bytes,5,opt,name=issued_by,json=issuedBy,proto3" json:"issued_by,omitempty"`
 	// When the certificate was revoked. Unset if it is not revoked.
 	Revoked   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=revoked,proto3" json:"revoked,omitempty"`
@@ -917,8 +919,8 @@ type ClientCertificate struct {
 	Revision  int64                  `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The certificate allows only reading the servers' metrics.
 	MetricsOnly bool `protobuf:"varint,9,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
-	// The CA that signed the certificate, identified as in Server.trusted_cas. It is empty if the
-	// certificate had no record, and this record was created later when the certificate was used.
+	// The CA that signed the certificate, identified as in Server.trusted_cas. A certificate that has
+	// no record gets one when the certificate is used. In such a record, this field is empty.
 	Authority     string `protobuf:"bytes,51,opt,name=authority,proto3" json:"authority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

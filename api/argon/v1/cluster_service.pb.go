@@ -624,8 +624,9 @@ type InitRequest struct {
 	Zone        string                 `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	Witness     bool                   `protobuf:"varint,4,opt,name=witness,proto3" json:"witness,omitempty"`
 	Settings    *Settings              `protobuf:"bytes,5,opt,name=settings,proto3" json:"settings,omitempty"`
-	// The address at which other servers reach this one, without a port. If empty, it is the address
-	// that the daemon was started with, or else it is detected.
+	// The address at which other servers reach this server, without a port. It defaults to the
+	// address that the daemon was started with. If the daemon was started without an address, the
+	// address is detected automatically.
 	Address string `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
 	// The subnets of the network "default", such as "10.20.0.0/16". Machines join that network unless
 	// configured otherwise. If empty, subnets are chosen automatically. "none" creates no default
@@ -938,8 +939,9 @@ type AdmitRequest struct {
 	CertificateRequest []byte `protobuf:"bytes,2,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
 	// The joining server's name, address, ports, zone, witness flag and capacity.
 	Server *Server `protobuf:"bytes,3,opt,name=server,proto3" json:"server,omitempty"`
-	// The old certificate of a server that rejoins, with the same identity, after the cluster was
-	// recovered or restored. The certificate request must use the same key as this certificate.
+	// The old certificate of a rejoining server. A server presents it to keep its identity after the
+	// cluster was recovered or restored. The certificate request must use the same key as this
+	// certificate.
 	FormerCertificatePem string `protobuf:"bytes,4,opt,name=former_certificate_pem,json=formerCertificatePem,proto3" json:"former_certificate_pem,omitempty"`
 	// The roles that the operator asked for. If it is empty, the server gets the
 	// roles that the token allows.
@@ -1588,8 +1590,9 @@ func (x *StatusResponse) GetHints() []*Hint {
 	return nil
 }
 
-// Survivability is the number of arbitrary servers that may fail at once while the cluster keeps
-// its quorum, every replicated volume and image stays available, and all workloads fit.
+// Survivability is the number of arbitrary servers that can fail at once without an outage. This
+// means that the cluster keeps its quorum, every replicated volume and image stays available, and
+// all workloads fit on the remaining servers.
 type Survivability struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Servers uint32                 `protobuf:"varint,1,opt,name=servers,proto3" json:"servers,omitempty"`
@@ -1600,8 +1603,8 @@ type Survivability struct {
 	// The zones whose failure the cluster would not survive. If such zones are nested, only the
 	// outermost one is listed.
 	CriticalZones []string `protobuf:"bytes,4,rep,name=critical_zones,json=criticalZones,proto3" json:"critical_zones,omitempty"`
-	// The number of zones for which it is unknown whether the workloads would fit after the zone
-	// fails, because the check was too expensive to compute.
+	// The number of zones that were too expensive to check. For each such zone, it is unknown whether
+	// the workloads would fit on the remaining servers if the zone failed.
 	UnknownZones  uint32 `protobuf:"varint,5,opt,name=unknown_zones,json=unknownZones,proto3" json:"unknown_zones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1684,8 +1687,8 @@ type SpareCapacity struct {
 	// It is unknown whether the workloads would fit after one more server failure, because the check
 	// was too expensive to compute.
 	MoreUnknown bool `protobuf:"varint,3,opt,name=more_unknown,json=moreUnknown,proto3" json:"more_unknown,omitempty"`
-	// The number of zones for which it is unknown whether the workloads would fit after the zone
-	// fails, because the check was too expensive to compute.
+	// The number of zones that were too expensive to check. For each such zone, it is unknown whether
+	// the workloads would fit on the remaining servers if the zone failed.
 	ZonesUnknown  uint32 `protobuf:"varint,4,opt,name=zones_unknown,json=zonesUnknown,proto3" json:"zones_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2457,8 +2460,8 @@ type ShowBalanceResponse struct {
 	// The imbalance score: the standard deviation of server utilization in percentage points, summed
 	// over CPU, memory and disk. 0 means perfectly balanced.
 	Score float64 `protobuf:"fixed64,2,opt,name=score,proto3" json:"score,omitempty"`
-	// The imbalance score that the proposed moves would achieve. Machine moves that even RunBalance
-	// would not make are not counted.
+	// The imbalance score that the proposed moves would achieve. A proposed machine move counts only
+	// if RunBalance would make it.
 	ScoreAfter float64          `protobuf:"fixed64,3,opt,name=score_after,json=scoreAfter,proto3" json:"score_after,omitempty"`
 	Servers    []*BalanceServer `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
 	Moves      []*BalanceMove   `protobuf:"bytes,5,rep,name=moves,proto3" json:"moves,omitempty"`
@@ -3060,7 +3063,7 @@ func (*RunBalanceRequest) Descriptor() ([]byte, []int) {
 
 type RunBalanceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The first moves to be made.
+	// The moves that the rebalancer will make first.
 	Moves []*BalanceMove `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
 	// A one-line reason why the moves cannot start now. Empty if they can.
 	BlockedReason string `protobuf:"bytes,2,opt,name=blocked_reason,json=blockedReason,proto3" json:"blocked_reason,omitempty"`

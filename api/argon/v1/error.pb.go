@@ -35,8 +35,8 @@ const (
 	RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS RemedyAction = 2
 	// List the revisions of the app.
 	RemedyAction_REMEDY_ACTION_LIST_REVISIONS RemedyAction = 3
-	// Inspect the object. For the kind "cluster", get the cluster's status, or with the argument
-	// "settings" its settings and the progress of a CA rotation.
+	// Inspect the object. For the kind "cluster", get the cluster's status. If the argument is
+	// "settings", get the cluster's settings and the progress of a CA rotation instead.
 	RemedyAction_REMEDY_ACTION_SHOW RemedyAction = 4
 	// Read the documentation of the kind.
 	RemedyAction_REMEDY_ACTION_READ_HELP RemedyAction = 5
@@ -83,8 +83,8 @@ const (
 	RemedyAction_REMEDY_ACTION_LEAVE_MESSAGING_GROUP RemedyAction = 24
 	// Export a snapshot of the volume.
 	RemedyAction_REMEDY_ACTION_EXPORT_SNAPSHOT RemedyAction = 25
-	// Make the cloned volume independent of its base snapshot. The argument "clones" applies the
-	// action to the clones that the text names.
+	// Make the cloned volume independent of its base snapshot. If the argument is "clones", the
+	// action applies to the clones that are named in the error or warning message.
 	RemedyAction_REMEDY_ACTION_FLATTEN RemedyAction = 26
 	// Scrub the volume, which repairs damaged data from an intact replica.
 	RemedyAction_REMEDY_ACTION_SCRUB RemedyAction = 27
@@ -100,7 +100,8 @@ const (
 	RemedyAction_REMEDY_ACTION_JOIN RemedyAction = 32
 	// Recover the cluster after the permanent loss of its quorum.
 	RemedyAction_REMEDY_ACTION_RECOVER RemedyAction = 33
-	// Restore a lost cluster, or for the kind "record" a damaged record, from a catalog backup.
+	// Restore a lost cluster from a catalog backup. If Remedy.kind is "record", restore a damaged
+	// record from the backup instead.
 	RemedyAction_REMEDY_ACTION_RESTORE RemedyAction = 34
 	// Allow servers to mount the volume's file system.
 	RemedyAction_REMEDY_ACTION_TRUST RemedyAction = 35
@@ -114,8 +115,8 @@ const (
 	// Declare the volume's replica on one server in sync, which can lose data. The argument is
 	// the server.
 	RemedyAction_REMEDY_ACTION_CHOOSE_REPLICA RemedyAction = 39
-	// Add a disk to a server. The argument is "missing" for a disk that its server cannot find,
-	// "adopted" for one that another server has adopted, or "orphaned" for one of a removed server.
+	// Add a disk to a server. The argument describes the disk: "missing" if its server cannot find
+	// it, "adopted" if another server has adopted it, or "orphaned" if its server was removed.
 	RemedyAction_REMEDY_ACTION_ADD_DISK RemedyAction = 40
 	// Remove a server, disk or volume that is permanently lost.
 	RemedyAction_REMEDY_ACTION_REMOVE_LOST RemedyAction = 41
@@ -131,7 +132,7 @@ const (
 	RemedyAction_REMEDY_ACTION_JOIN_NETWORK RemedyAction = 46
 	// Publish a port of the machine.
 	RemedyAction_REMEDY_ACTION_PUBLISH_PORT RemedyAction = 47
-	// Get the cluster's status from another server. The name lists the servers to choose from.
+	// Get the cluster's status from another server. Remedy.name lists the servers to choose from.
 	RemedyAction_REMEDY_ACTION_ASK_VOTER RemedyAction = 48
 	// Change the machine's virtual hardware. The argument is a list of settings, such as
 	// "hardware=legacy,disk-bus=ide,chipset=pc".
@@ -535,8 +536,8 @@ func (x *ErrorDetail) GetRemedies() []*Remedy {
 // Hint attaches remedies to a warning or a problem description in a successful response.
 type Hint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The text that the remedies apply to. It equals the value of a string field in the message that
-	// has the hint, or in a message nested in it.
+	// The warning or problem description to which the remedies apply. The same text appears in a
+	// string field of the message that contains this hint, or in a string field of a nested message.
 	Text string `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
 	// Actions that may resolve the problem or help to diagnose it, most relevant first.
 	Remedies      []*Remedy `protobuf:"bytes,2,rep,name=remedies,proto3" json:"remedies,omitempty"`

@@ -146,8 +146,9 @@ func (x *FloatingIPSpec) GetTo() *FloatingIPTarget {
 type FloatingIPTarget struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	MachineId string                 `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
-	// The ports that are forwarded to the same ports of the machine. If empty, all ports are forwarded,
-	// and the machine's own traffic into that network uses the floating IP as its source.
+	// The ports that are forwarded to the same ports of the machine. If the list is empty, all ports
+	// are forwarded. In that case, the floating IP is also the source address of the traffic that the
+	// machine sends to the floating IP's network.
 	Ports         []*FloatingIPPort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

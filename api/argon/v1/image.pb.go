@@ -40,7 +40,8 @@ type Image struct {
 	Removing bool `protobuf:"varint,7,opt,name=removing,proto3" json:"removing,omitempty"`
 	// The configuration of the source machine, as described by an OVA.
 	Hints *MachineHints `protobuf:"bytes,8,opt,name=hints,proto3" json:"hints,omitempty"`
-	// How many servers keep the image, 1 to 3; 0 means 2. Servers that use it keep further copies.
+	// The number of servers that store the image, from 1 to 3. 0 means 2. Servers that use the image
+	// keep additional copies.
 	DesiredReplicas uint32 `protobuf:"varint,15,opt,name=desired_replicas,json=desiredReplicas,proto3" json:"desired_replicas,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -221,8 +222,8 @@ type ImageCopy struct {
 	// Rebalancing is moving this copy to another server. The copy is removed once enough other copies
 	// exist.
 	Moving bool `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
-	// If this copy replaces one that rebalancing is moving off another server, the time at which this
-	// copy was requested.
+	// The time at which this copy was requested. It is set only if rebalancing is moving the image
+	// here from another server.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

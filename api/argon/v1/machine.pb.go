@@ -1184,9 +1184,9 @@ type InstanceOf struct {
 	Revision uint32 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The server that the instance is bound to. Empty allows any server.
 	ServerId string `protobuf:"bytes,5,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	// These fields apply to a task of a job. They are the number of the job run that the task belongs
-	// to, and how many times the task was started in that run. If the run field is 0, the instance is
-	// not a task and is restarted whenever it exits.
+	// These fields apply to a task of a job. The run field identifies the run of the job that the
+	// task belongs to. The other field counts how many times the task was started in that run. If the
+	// run field is 0, the instance is not a task and is restarted whenever it exits.
 	Run      uint32 `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
 	Attempts uint32 `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// The result of the task's last attempt. Unset if none has ended.
@@ -1734,8 +1734,8 @@ type Container struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	ImageId string                 `protobuf:"bytes,1,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	// The command field holds the executable and its arguments. The arguments field holds arguments
-	// for the image's entrypoint. For an app, "{instance}" in either field and in the environment is
-	// replaced by the instance number.
+	// for the image's entrypoint. For an app, the placeholder "{instance}" is replaced by the
+	// instance number. The placeholder works in both fields and in the environment.
 	Command   []string `protobuf:"bytes,2,rep,name=command,proto3" json:"command,omitempty"`
 	Arguments []string `protobuf:"bytes,3,rep,name=arguments,proto3" json:"arguments,omitempty"`
 	// NAME=VALUE.
@@ -1750,9 +1750,9 @@ type Container struct {
 	// The health check. If unset, the container is healthy as soon as it runs.
 	Health  *HealthCheck `protobuf:"bytes,9,opt,name=health,proto3" json:"health,omitempty"`
 	Secrets []*SecretRef `protobuf:"bytes,10,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// The signal, such as SIGHUP, to send when a secret that is mounted as a file changes. If it is
-	// empty, the instance is replaced instead. A change to a secret in an environment variable also
-	// replaces the instance.
+	// The signal, such as SIGHUP, that the instance receives when one of its secret files changes. If
+	// no signal is set, the instance is replaced instead. A change to a secret in an environment
+	// variable always replaces the instance.
 	ReloadSignal string `protobuf:"bytes,11,opt,name=reload_signal,json=reloadSignal,proto3" json:"reload_signal,omitempty"`
 	// Allocate a terminal that users can attach to (ExecInApp without a command).
 	Terminal bool `protobuf:"varint,12,opt,name=terminal,proto3" json:"terminal,omitempty"`
@@ -1765,7 +1765,7 @@ type Container struct {
 	// must list this one in AppSpec.allow_messaging. If empty, the app has its own group.
 	MessagingGroup string `protobuf:"bytes,13,opt,name=messaging_group,json=messagingGroup,proto3" json:"messaging_group,omitempty"`
 	// The container is a bus, which stores the messages of all apps. It runs Argon's own executable and
-	// has no image. Requests give the size of its volume and leave the other fields unset.
+	// has no image. To create one, give the size of its volume and leave the other fields unset.
 	Bus           bool `protobuf:"varint,14,opt,name=bus,proto3" json:"bus,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2056,7 +2056,7 @@ type HealthCheck struct {
 	HttpPath string   `protobuf:"bytes,1,opt,name=http_path,json=httpPath,proto3" json:"http_path,omitempty"`
 	Port     uint32   `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	Command  []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
-	// The probe interval in whole seconds [5 s].
+	// The probe interval, in whole seconds. Defaults to 5 s.
 	Interval      *durationpb.Duration `protobuf:"bytes,4,opt,name=interval,proto3" json:"interval,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2616,8 +2616,8 @@ type Assignment struct {
 	// Increases with each assignment, so that an agent can recognize a stale decision.
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The highest assignment epoch ever allocated for this machine. A migration allocates a new epoch
-	// for its target, so this field is set when a failed migration leaves that epoch above the
-	// current one.
+	// for its target server. If the migration fails, that epoch stays higher than the current epoch,
+	// and this field records it.
 	LastEpoch uint64 `protobuf:"varint,3,opt,name=last_epoch,json=lastEpoch,proto3" json:"last_epoch,omitempty"`
 	// A request to leave the server, if any.
 	Move *Move `protobuf:"bytes,4,opt,name=move,proto3" json:"move,omitempty"`
@@ -2625,8 +2625,8 @@ type Assignment struct {
 	Migration *Migration `protobuf:"bytes,5,opt,name=migration,proto3" json:"migration,omitempty"`
 	// The result of the last migration.
 	LastMigration *MigrationReport `protobuf:"bytes,6,opt,name=last_migration,json=lastMigration,proto3" json:"last_migration,omitempty"`
-	// The hardware of the most recently started guest. It differs from the spec while changes are
-	// pending until the next start. Unset if the machine was never started.
+	// The virtual hardware of the most recently started guest. It differs from the spec if a change
+	// to the spec takes effect only at the next start. Unset if the machine was never started.
 	ActiveHardware *Hardware `protobuf:"bytes,7,opt,name=active_hardware,json=activeHardware,proto3" json:"active_hardware,omitempty"`
 	// For a machine that is not running, the server that it last ran on. That server keeps its last
 	// console output.
@@ -2748,13 +2748,13 @@ type Hardware struct {
 	MemoryBytes uint64                 `protobuf:"varint,2,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The guest has a cloud-init seed disk.
 	Seed bool `protobuf:"varint,3,opt,name=seed,proto3" json:"seed,omitempty"`
-	// The disks and NICs with their bus slots. The slots are recorded because a guest that is
-	// migrated or restored from this guest's memory needs each device in the same slot. If the disks
-	// field is empty, the machine's disks and NICs occupy consecutive slots.
+	// The disks and NICs with their bus slots. The slots are recorded because each device must stay
+	// in the same slot after a live migration or a restore from saved memory. If the disks field is
+	// empty, the machine's disks and NICs occupy consecutive slots.
 	Disks    []*Device `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	Networks []*Device `protobuf:"bytes,5,rep,name=networks,proto3" json:"networks,omitempty"`
-	// The feature level of the vCPUs. It is unspecified if the guest is emulated. If the level is
-	// CPU_LEVEL_HOST, the guest uses host CPU passthrough, and cpu_name is the name of the CPU of the
+	// The feature level of the vCPUs. It is unspecified if the guest is emulated. CPU_LEVEL_HOST
+	// means that the guest uses host CPU passthrough. In that case, cpu_name names the CPU of the
 	// server that started the guest.
 	CpuLevel CpuLevel `protobuf:"varint,6,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	CpuName  string   `protobuf:"bytes,7,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
@@ -3254,8 +3254,9 @@ type MigrationReport struct {
 	Resumed *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=resumed,proto3" json:"resumed,omitempty"`
 	// The migration was canceled on request.
 	Cancelled bool `protobuf:"varint,11,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
-	// If the source server was being drained when the migration ended, the start time of that drain.
-	// The time serves to identify the drain during which the migration was attempted.
+	// The start time of the source server's drain. It is set only if that server was being drained
+	// when the migration ended. The time identifies the drain during which the migration was
+	// attempted.
 	DrainSince    *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=drain_since,json=drainSince,proto3" json:"drain_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3390,7 +3391,8 @@ type MachineStatus struct {
 	Acceleration Acceleration `protobuf:"varint,6,opt,name=acceleration,proto3,enum=argon.v1.Acceleration" json:"acceleration,omitempty"`
 	// The number of times the machine was started.
 	Starts uint32 `protobuf:"varint,7,opt,name=starts,proto3" json:"starts,omitempty"`
-	// A one-line description of the limits that are not applied yet or that this server cannot apply.
+	// A one-line description of the resource limits that are not in effect, either because they have
+	// not been applied yet or because the machine's server cannot apply them.
 	LimitsDetail string `protobuf:"bytes,8,opt,name=limits_detail,json=limitsDetail,proto3" json:"limits_detail,omitempty"`
 	// Information from the guest agent. Unset if there is no agent or it does not respond.
 	Guest *GuestInfo `protobuf:"bytes,9,opt,name=guest,proto3" json:"guest,omitempty"`

@@ -222,8 +222,8 @@ type CreateMachineRequest struct {
 	Labels map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The volumes that spec.container mounts. Missing volumes are created.
 	Volumes []*AppVolume `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// The image to insert in the CD drive. If this field and disk_bytes are set but the image field
-	// is not, an empty boot disk is created.
+	// The image to insert in the CD drive. An empty boot disk is created if the request sets both the
+	// cd and disk_bytes fields and leaves the image field empty.
 	Cd string `protobuf:"bytes,10,opt,name=cd,proto3" json:"cd,omitempty"`
 	// Like cd, for the floppy drive.
 	Floppy string `protobuf:"bytes,11,opt,name=floppy,proto3" json:"floppy,omitempty"`
@@ -1412,7 +1412,9 @@ type SetMachineRequest struct {
 	// The new values of the fields that update_mask names, such as "cpus" or "limits.disk_iops". Other
 	// fields are unchanged.
 	Spec *MachineSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The mask cannot name disks, ports or cloud-init data. Use the fields below and SetCloudInit.
+	// The fields of spec to update. The mask cannot name disks, ports or cloud-init data. To change
+	// disks or ports, use the dedicated fields of this request. To change cloud-init data, call
+	// SetCloudInit.
 	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	// The new name. The machine's volumes keep their names.
 	NewName string `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
@@ -1430,9 +1432,10 @@ type SetMachineRequest struct {
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
 	Revision int64 `protobuf:"varint,12,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The interfaces to add, and the names of the networks to leave. The name "user" selects an
-	// interface that is in no network. If a request both joins and leaves a network, the interface in
-	// that network is kept and gets a new address.
+	// The network interfaces to add to the machine, and the names of the networks to remove the
+	// machine from. The name "user" selects an interface that uses user-mode networking and so
+	// belongs to no network. If a request both joins and leaves the same network, the existing
+	// interface is kept and gets a new address.
 	JoinNetworks  []*NetworkInterface `protobuf:"bytes,13,rep,name=join_networks,json=joinNetworks,proto3" json:"join_networks,omitempty"`
 	LeaveNetworks []string            `protobuf:"bytes,14,rep,name=leave_networks,json=leaveNetworks,proto3" json:"leave_networks,omitempty"`
 	// Like unpublish, for UDP ports.
@@ -1444,8 +1447,9 @@ type SetMachineRequest struct {
 	// Like insert_cd and eject_cd, for the floppy drive.
 	InsertFloppy string `protobuf:"bytes,18,opt,name=insert_floppy,json=insertFloppy,proto3" json:"insert_floppy,omitempty"`
 	EjectFloppy  bool   `protobuf:"varint,19,opt,name=eject_floppy,json=ejectFloppy,proto3" json:"eject_floppy,omitempty"`
-	// The new replica count, 1 to 3, of the machine's checkpoints and of the volumes that were created
-	// with the machine. 0 leaves it unchanged. Volumes that were created separately are not affected.
+	// The new replica count, from 1 to 3. It applies to the machine's checkpoints and to the volumes
+	// that were created with the machine. Volumes that were created separately are not affected. 0
+	// leaves the count unchanged.
 	Replicas uint32 `protobuf:"varint,30,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// See Meta.deletion_protection. If unset, the protection is unchanged.
 	DeletionProtection *bool `protobuf:"varint,20,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
@@ -2531,8 +2535,9 @@ type ConsoleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Data  []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	// Set only in the first message after a reconnect, to the last output that the client received.
-	// If the server still has that output in its buffer, the stream resumes after it.
+	// The last console output that the client received before it was disconnected. The client sets
+	// this field only in its first message after reconnecting. If the server still has that output in
+	// its buffer, the stream resumes after that output.
 	Shown         []byte `protobuf:"bytes,3,opt,name=shown,proto3" json:"shown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -45,9 +45,9 @@ type Meta struct {
 	LastChange *Change `protobuf:"bytes,7,opt,name=last_change,json=lastChange,proto3" json:"last_change,omitempty"`
 	// For volumes, machines and apps only: the record cannot be removed while this is set.
 	DeletionProtection bool `protobuf:"varint,8,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
-	// The sorted keys of the labels that were copied from another record, such as the source of a
-	// clone, and that no user has set since. These labels are ignored when a label selector chooses
-	// the resources to prune.
+	// The sorted keys of the inherited labels. A label is inherited if it was copied from another
+	// record, such as the source of a clone, and no user has set it since. Inherited labels are
+	// ignored when a label selector chooses the resources to prune.
 	InheritedLabels []string `protobuf:"bytes,9,rep,name=inherited_labels,json=inheritedLabels,proto3" json:"inherited_labels,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -215,8 +215,9 @@ type Resources struct {
 	Cpus        uint32                 `protobuf:"varint,1,opt,name=cpus,proto3" json:"cpus,omitempty"`
 	MemoryBytes uint64                 `protobuf:"varint,2,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	DiskBytes   uint64                 `protobuf:"varint,3,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
-	// Set only when the message describes a capacity. It is the size of the largest file that the
-	// disk's file system supports, and therefore of the largest volume. 0 if unknown.
+	// The size of the largest file that the disk's file system supports. This is also the maximum
+	// size of a volume on that disk. It is 0 if unknown. The field is set only when this message
+	// describes storage capacity.
 	LargestFileBytes uint64 `protobuf:"varint,4,opt,name=largest_file_bytes,json=largestFileBytes,proto3" json:"largest_file_bytes,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache

@@ -172,9 +172,10 @@ func (*NetworkSpec_Bridged) isNetworkSpec_Kind() {}
 // Overlay is a virtual network that spans all servers.
 type Overlay struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The subnets, such as "10.20.0.0/16" and "fd12:3456:789a::/64": one IPv4, one IPv6, or one of
-	// each. Every machine has an address in each. A subnet's first address is the gateway's, on every
-	// server. If empty, one of each is chosen.
+	// The subnets, such as "10.20.0.0/16" and "fd12:3456:789a::/64". A network has an IPv4 subnet, an
+	// IPv6 subnet, or both. Every machine has an address in each subnet. On every server, the gateway
+	// uses the first address of the subnet. If the list is empty, one IPv4 and one IPv6 subnet are
+	// chosen automatically.
 	Subnets []string `protobuf:"bytes,1,rep,name=subnets,proto3" json:"subnets,omitempty"`
 	// The network has no outbound access.
 	Isolated bool `protobuf:"varint,2,opt,name=isolated,proto3" json:"isolated,omitempty"`
@@ -251,7 +252,8 @@ func (x *Overlay) GetEncrypted() bool {
 // Argon.
 type Bridged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The bridge that machines connect to, on every server that has a bridge with this name.
+	// The name of the host bridge that machines connect to. The network uses this bridge on every
+	// server that has a bridge with this name.
 	Bridge string `protobuf:"bytes,1,opt,name=bridge,proto3" json:"bridge,omitempty"`
 	// The network's subnet, such as "192.0.2.0/24", if Argon assigns the machines' addresses. At most
 	// one, which must be IPv4.

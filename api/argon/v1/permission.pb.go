@@ -224,8 +224,9 @@ type Permission struct {
 	// The access that a confined (non-voting) server has, on its own behalf or when it forwards a call.
 	// If unset, confined servers are denied.
 	Confined ConfinedAccess `protobuf:"varint,4,opt,name=confined,proto3,enum=argon.v1.ConfinedAccess" json:"confined,omitempty"`
-	// Names the string field of the request that identifies the object. For a streaming call, the
-	// field is in the first request message. Required with CONFINED_ACCESS_ASSIGNED.
+	// Names the request's string field that identifies the object on which the RPC acts. For a
+	// streaming call, that field is in the first request message. It must be named if the confined
+	// field is CONFINED_ACCESS_ASSIGNED.
 	//
 	// Types that are valid to be assigned to Object:
 	//

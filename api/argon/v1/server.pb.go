@@ -336,8 +336,9 @@ type Server struct {
 	// The acceleration that the probe detected.
 	Acceleration Acceleration `protobuf:"varint,13,opt,name=acceleration,proto3,enum=argon.v1.Acceleration" json:"acceleration,omitempty"`
 	Version      string       `protobuf:"bytes,14,opt,name=version,proto3" json:"version,omitempty"`
-	// The serial number of the certificate that the server joined with, which is used to reject a
-	// removed server. Renewed certificates refer to it.
+	// The serial number of the certificate with which the server joined the cluster. Renewed
+	// certificates also refer to this serial number. The cluster uses the number to reject a server
+	// that has been removed.
 	CertificateSerial string `protobuf:"bytes,15,opt,name=certificate_serial,json=certificateSerial,proto3" json:"certificate_serial,omitempty"`
 	// One-line descriptions of how the host isolates guests. The containment field says how guests
 	// are terminated and how their resources are limited. The confinement field says which Unix user
@@ -374,8 +375,9 @@ type Server struct {
 	Encryption *Encryption `protobuf:"bytes,31,opt,name=encryption,proto3" json:"encryption,omitempty"`
 	// The host NICs that Argon can create bridges for (Bridged.nic).
 	Nics []*HostNic `protobuf:"bytes,34,rep,name=nics,proto3" json:"nics,omitempty"`
-	// An address on a dedicated link at which other servers reach this server's data port. They use
-	// the main address instead if this field is empty or the address does not respond.
+	// The server's address on a dedicated network link. Other servers use it to reach this server's
+	// data port. They fall back to the server's main address if this field is empty or the dedicated
+	// address does not respond.
 	DataAddress string `protobuf:"bytes,36,opt,name=data_address,json=dataAddress,proto3" json:"data_address,omitempty"`
 	// All addresses of the host that other hosts may reach, with prefix lengths, such as
 	// "192.0.2.11/24". The cluster does not assign these addresses to anything else.
@@ -1124,8 +1126,8 @@ type Drain struct {
 	// The server is stopping or its host is shutting down. The server sets this itself, and lifts the
 	// drain when it starts again.
 	Leaving bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	// The operator accepts that powering off the server will lose quorum or make data unavailable.
-	// The drain still waits for risks that are only temporary.
+	// The operator accepts that powering off the server will cause a loss of quorum or make data
+	// unavailable. If such a risk is only temporary, the drain still waits for the risk to pass.
 	AllowDowntime bool `protobuf:"varint,5,opt,name=allow_downtime,json=allowDowntime,proto3" json:"allow_downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -119,7 +119,8 @@ type AddDiskResponse struct {
 	Replicas []*FoundReplica `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// The action taken for each replica, or the planned action in a dry run, one line each.
 	Adoptions []string `protobuf:"bytes,6,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
-	// The server already uses the disk; only replicas that are not yet adopted are affected.
+	// The server already uses the disk. In that case, the request affects only the disk's replicas
+	// that the server has not adopted yet.
 	Attached bool `protobuf:"varint,7,opt,name=attached,proto3" json:"attached,omitempty"`
 	// Remedies for the problems that this message describes.
 	Hints         []*Hint `protobuf:"bytes,8,rep,name=hints,proto3" json:"hints,omitempty"`
@@ -823,7 +824,8 @@ type ServerView struct {
 	Replicas  uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// The CPUs, memory and disk space allocated on the server.
 	Allocated *Resources `protobuf:"bytes,5,opt,name=allocated,proto3" json:"allocated,omitempty"`
-	// During a drain: the objects that have yet to leave and what blocks them, one line each.
+	// During a drain, the objects that are still on the server, one line each. Each line also says
+	// what prevents the object from moving.
 	Draining []string `protobuf:"bytes,6,rep,name=draining,proto3" json:"draining,omitempty"`
 	// The consequences of a forced removal, one line each.
 	RemovalRisks []string `protobuf:"bytes,7,rep,name=removal_risks,json=removalRisks,proto3" json:"removal_risks,omitempty"`
@@ -1281,7 +1283,8 @@ func (x *SetServerRequest) GetRemoveLabels() []string {
 type SetServerRolesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// At least one role. Workloads and data that belong to a removed role move off the server.
+	// The server's new roles, of which there must be at least one. If the server loses a role, the
+	// workloads or data that need that role move to other servers.
 	Roles         []Role `protobuf:"varint,2,rep,packed,name=roles,proto3,enum=argon.v1.Role" json:"roles,omitempty"`
 	Revision      int64  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2033,8 +2036,8 @@ type DrainServerRequest struct {
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
 	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Drain the server even if powering it off will lose quorum or make a volume or an image
-	// unavailable. Without it such a drain is refused.
+	// Drain the server even if powering it off will cause a loss of quorum or make a volume or an
+	// image unavailable. If this field is false, such a drain is refused.
 	AllowDowntime bool `protobuf:"varint,5,opt,name=allow_downtime,json=allowDowntime,proto3" json:"allow_downtime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -33,7 +33,7 @@ const (
 	VolumeTrust_VOLUME_TRUST_UNSPECIFIED VolumeTrust = 0
 	// An import, a machine or an NBD client has had write access.
 	VolumeTrust_VOLUME_TRUST_UNTRUSTED VolumeTrust = 1
-	// An operator has accepted the content of the volume and of its snapshots.
+	// An operator has declared that the content of the volume and of its snapshots is safe to mount.
 	VolumeTrust_VOLUME_TRUST_TRUSTED VolumeTrust = 2
 )
 
@@ -426,7 +426,7 @@ type Volume struct {
 	ImageId       string     `protobuf:"bytes,4,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	Replicas      []*Replica `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	NextReplicaId uint32     `protobuf:"varint,6,opt,name=next_replica_id,json=nextReplicaId,proto3" json:"next_replica_id,omitempty"`
-	// The number of the newest attachment. It only increases.
+	// The volume's epoch, which numbers its newest attachment. It only increases.
 	Epoch uint64 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The primary. Unset if the volume is detached.
 	Attachment *Attachment `protobuf:"bytes,8,opt,name=attachment,proto3" json:"attachment,omitempty"`
@@ -442,7 +442,8 @@ type Volume struct {
 	// The snapshots, oldest first.
 	Snapshots      []*Snapshot `protobuf:"bytes,13,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	NextSnapshotId uint32      `protobuf:"varint,14,opt,name=next_snapshot_id,json=nextSnapshotId,proto3" json:"next_snapshot_id,omitempty"`
-	// Unset if the volume never had a base or no replica needs it any more.
+	// The image or snapshot that the volume reads unmodified data from. Unset if the volume never had
+	// a base, or if no replica needs the base any more.
 	Base *Base `protobuf:"bytes,15,opt,name=base,proto3" json:"base,omitempty"`
 	// The snapshot that the volume is being rolled back to, or 0. No I/O is served until the rollback
 	// finishes.
@@ -461,7 +462,8 @@ type Volume struct {
 	Medium Medium      `protobuf:"varint,22,opt,name=medium,proto3,enum=argon.v1.Medium" json:"medium,omitempty"`
 	// Whether a server's kernel may mount the volume for a container.
 	Trust VolumeTrust `protobuf:"varint,40,opt,name=trust,proto3,enum=argon.v1.VolumeTrust" json:"trust,omitempty"`
-	// The size of the floppy image within the volume, from which the drive infers the format.
+	// The size of the floppy image that the volume contains. The floppy drive infers the disk format
+	// from this size.
 	FloppyBytes uint64 `protobuf:"varint,23,opt,name=floppy_bytes,json=floppyBytes,proto3" json:"floppy_bytes,omitempty"`
 	// Placement constraints. If unset, there are none.
 	Storage *Storage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
@@ -762,14 +764,15 @@ type Replica struct {
 	CopiedBase uint64 `protobuf:"varint,9,opt,name=copied_base,json=copiedBase,proto3" json:"copied_base,omitempty"`
 	// The replica reads unwritten blocks from the volume's base.
 	Based bool `protobuf:"varint,10,opt,name=based,proto3" json:"based,omitempty"`
-	// Asks the primary of an attached volume to remove this in-sync replica from the in-sync set once
+	// Asks the volume's primary to remove this replica from the in-sync set. The primary does so once
 	// the set has enough other replicas. A retiring replica does not rejoin the set. Only the
 	// controller sets this field.
 	Retiring bool `protobuf:"varint,11,opt,name=retiring,proto3" json:"retiring,omitempty"`
-	// The replica is being replaced by one on a less full server. Only the controller sets it.
+	// The replica is being replaced by a new replica on a server that is less full. Only the
+	// controller sets this field.
 	Moving bool `protobuf:"varint,12,opt,name=moving,proto3" json:"moving,omitempty"`
-	// The server's disk that holds the replica. Empty means the main disk, or any disk while the
-	// replica is being created.
+	// The name of the server's disk that holds the replica. Empty means the main disk. While the
+	// replica is still being created, empty means that any disk may be used.
 	Disk          string `protobuf:"bytes,13,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -909,7 +912,8 @@ type Snapshot struct {
 	Generation uint64 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The volume's size when the snapshot was taken.
 	SizeBytes uint64 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// When the snapshot was taken or, until then, when it was requested.
+	// When the snapshot was taken. For a snapshot that has not been taken yet, this is the time of
+	// the request.
 	Created *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=created,proto3" json:"created,omitempty"`
 	// The replicas that hold a complete, flushed copy of the snapshot.
 	ReplicaIds []uint32 `protobuf:"varint,7,rep,packed,name=replica_ids,json=replicaIds,proto3" json:"replica_ids,omitempty"`
@@ -1278,9 +1282,9 @@ type Attachment struct {
 	// machine uses the volume, the volume is attached only for background work, such as a resync or a
 	// scrub.
 	Connected bool `protobuf:"varint,4,opt,name=connected,proto3" json:"connected,omitempty"`
-	// The server that needs to attach the volume while the current primary has it attached only for
-	// background work, such as a resync or a scrub. Setting this field makes the current primary
-	// detach.
+	// The server that is waiting to attach the volume. It is set when the current primary has the
+	// volume attached only for background work, such as a resync or a scrub. Setting this field makes
+	// the current primary detach the volume.
 	RequestedBy   string `protobuf:"bytes,5,opt,name=requested_by,json=requestedBy,proto3" json:"requested_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1351,8 +1355,8 @@ func (x *Attachment) GetRequestedBy() string {
 	return ""
 }
 
-// VolumeStatus is the primary's view of a volume. It is separate from Volume because it changes
-// often and no decision depends on it.
+// VolumeStatus is a volume's status as reported by its primary. It is separate from Volume because
+// it changes often and no decision depends on it.
 type VolumeStatus struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId  string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`

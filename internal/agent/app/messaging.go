@@ -42,8 +42,8 @@ func (s *Services) newMesh(o Options) *bus.Mesh {
 	})
 }
 
-// isConfined reports whether this server is confined according to either its record or its
-// certificate. The two disagree briefly after a change of roles.
+// isConfined reports whether this server's catalog record or its certificate marks the server as
+// confined. The record and the certificate disagree briefly after the server's roles change.
 func (s *Services) isConfined() bool {
 	return s.hasConfinedCertificate() || record.Confined(s.view.State().Servers.Get(s.serverID))
 }

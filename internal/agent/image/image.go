@@ -20,16 +20,17 @@ type imageStep uint8
 const (
 	noImageStep imageStep = iota
 	fetch
-	// fetchToRun fetches a copy that an app instance needs. The image record does not list such a
-	// copy; see imageUse.
+	// fetchToRun fetches a copy of an image that an app instance needs. The image's record does not
+	// list such a copy; see imageUse.
 	fetchToRun
-	// confirm marks the local copy as ready in the record.
+	// confirm marks this server's copy of an image as ready in the image's record.
 	confirm
-	// recheck looks on disk for a copy that the record lists as ready but that the reconciler does
-	// not know of. Such a copy was either just imported or has been lost.
+	// recheck looks on disk for this server's copy of an image. The step is needed when the image's
+	// record lists the copy as ready, but the reconciler does not know of the copy. Such a copy was
+	// either just imported or has been lost.
 	recheck
-	// keepImage adds the local copy back to the image record, from which it was dropped while this
-	// server was down.
+	// keepImage adds this server's copy of an image back to the image's record. The copy was
+	// dropped from the record while this server was down.
 	keepImage
 	deleteImage
 )
@@ -43,17 +44,19 @@ type imageUse struct {
 	// The read field is set if a replica on this server reads from the image. A copy that is needed
 	// for this reason is listed in the image's record.
 	read bool
-	// The run field is set if an app instance on this server uses the image, or last ran here and
-	// may start here again. A copy that is needed only for this reason is not listed in the image's
-	// record, because an app may run on every server and thousands of servers cannot all write to
-	// one record.
+	// The run field is set if an app instance on this server uses the image. It is also set if such
+	// an instance last ran here and may start here again. A copy that is needed only for this
+	// reason is not listed in the image's record. An app may run on every server, and thousands of
+	// servers cannot all write to one record.
 	run bool
 }
 
-// nextForImage returns the next step for this server's copy of an image. The here parameter reports
-// whether the copy exists locally. The image parameter is nil if the image's record was deleted, in
-// which case the copy is deleted unless it is in use on this server. (A replica without a record,
-// by contrast, is not deleted.)
+// nextForImage returns the next step for this server's copy of an image. The "here" parameter
+// reports whether the copy exists locally.
+//
+// The image parameter is nil if the image's record was deleted. The copy is then deleted too,
+// unless it is in use on this server. This differs from volume replicas, which are not deleted when
+// their record is missing.
 func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, use imageUse) imageStep {
 	c := copyOn(image, serverID)
 	switch {
@@ -77,7 +80,8 @@ func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, u
 	return noImageStep
 }
 
-// imagesToRun returns the IDs of the images that app instances run, or last ran, on the server.
+// imagesToRun returns the IDs of the images used by the app instances that run on the server or
+// that last ran there.
 func imagesToRun(st *catalog.State, serverID string) map[string]bool {
 	ids := map[string]bool{}
 	for _, machines := range []iter.Seq[*argonv1.Machine]{st.MachinesOn(serverID), st.MachinesLastOn(serverID)} {

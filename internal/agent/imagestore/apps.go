@@ -86,9 +86,9 @@ func initConfigOf(c v1.Config) initconfig.Config {
 
 func (p Apps) path(imageID string) string { return filepath.Join(p.dir, imageID) }
 
-// Unpacked returns the root file system of a local image, unpacking it on first use. If id is
-// empty, it returns an empty tree, which is used by containers that have no image and run a mounted
-// copy of Argon's own binary.
+// Unpacked returns the root file system of a local image, and unpacks the image on first use. If id
+// is empty, it returns an empty directory tree. The empty tree is for containers that have no image
+// and instead run a mounted copy of Argon's own binary.
 func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (rootfs.Tree, error) {
 	dir := p.path(id)
 	if t, err := rootfs.Open(dir); err == nil {

@@ -73,24 +73,26 @@ func nextForResume(m *argonv1.Machine, disks disksSeen) machineStep {
 	return noMachineStep
 }
 
-// supersededByCheckpoint reports whether the machine must resume from its saved memory, in which
-// case the guest g must not be unpaused. That is the case if the guest was saved for a suspend, or
-// if its restore was interrupted. It is not the case for a guest that was fully restored from the
-// requested checkpoint, even if the cached catalog view still shows the resume request.
+// supersededByCheckpoint reports whether the machine must resume from its saved memory. If so, the
+// guest g must not be unpaused.
+//
+// The result is true if the guest was saved for a suspend, or if its restore was interrupted. The
+// result is false if the guest was fully restored from the requested checkpoint, even if the cached
+// catalog view still shows the resume request.
 func supersededByCheckpoint(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetRun().GetResume() != nil && g.phase != guestPhase{restored, m.GetRun().GetResume().GetCheckpointId()}
 }
 
-// leftPaused reports whether a guest is paused and no job is about to resume it, because the
-// responsible job failed or its daemon exited.
+// leftPaused reports whether a guest is paused and no job is about to resume it. This happens when
+// the job that paused the guest fails, or when the daemon exits during that job.
 func leftPaused(m *argonv1.Machine, g guestSeen) bool {
 	return m.GetAssignment().GetMigration() == nil && (g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Migrated || neverRan(g))
 }
 
 // beingSuspended reports whether the catalog shows that the machine's memory is being saved for a
-// suspend, by this daemon process or an earlier one. The guest may resume only after the record
-// shows that the suspend failed, because a transaction that marks it as successful could still be
-// in flight.
+// suspend. This daemon process or an earlier one may have started the save. The guest must stay
+// paused until the catalog shows that the suspend failed. Until then, a transaction that marks the
+// suspend as successful could still be in flight.
 func beingSuspended(st *catalog.State, m *argonv1.Machine) bool {
 	if !record.ToSuspend(m) {
 		return false

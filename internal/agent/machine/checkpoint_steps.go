@@ -113,7 +113,8 @@ func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 			return nil
 		}
 	}
-	// A guest that was saved for a suspend may resume only after the failure is recorded.
+	// If the guest's memory was saved for a suspend, the guest must stay paused until the
+	// checkpoint's failure is recorded.
 	ferr := cp.failCheckpoint(context.WithoutCancel(ctx), c, err)
 	if ferr == nil || !record.ForSuspend(c) {
 		ferr = errors.Join(ferr, cp.resumeGuest(ctx, g, guestPause{}))
@@ -243,8 +244,8 @@ func writeMemory(ctx context.Context, c *volume.Connection, id string, memory io
 // memoryTimeout bounds the time to create and attach a checkpoint's memory volume.
 const memoryTimeout = time.Minute
 
-// connectMemory attaches a checkpoint's memory volume on this server. It first waits until the
-// replicas are created, because a late replica would need a resync.
+// connectMemory attaches a checkpoint's memory volume on this server. It first waits until all
+// replicas are created, because a replica that is created after the attach would need a resync.
 func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint) (*volume.Connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
 	defer cancel()
@@ -293,8 +294,9 @@ func (cp *checkpoints) await(ctx context.Context, cond func(*catalog.State) (boo
 	}
 }
 
-// snapshotDisks requests a snapshot of every disk at a single point in time, and pauses the guest
-// for it. It returns the epochs of the attachments that take the snapshots.
+// snapshotDisks requests a snapshot of every disk. It pauses the guest so that all snapshots are
+// from the same point in time. It returns the epochs of the volume attachments in which the
+// snapshots are taken.
 func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (map[string]uint64, error) {
 	epochs, err := cp.requestSnapshots(ctx, c, m)
 	if err != nil {

@@ -57,8 +57,8 @@ func TestNextForCheckpoint(t *testing.T) {
 	}
 }
 
-// A daemon that finds a paused guest during a suspend does not know the outcome of the save. It
-// must not resume the guest until the record shows that the save failed.
+// A daemon that finds a paused guest during a suspend does not know whether the guest's memory was
+// saved. The daemon must not resume the guest until the catalog shows that the save failed.
 func TestGuestAdoptedDuringSuspend(t *testing.T) {
 	found := func(state argonv1.CheckpointState, wanted argonv1.DesiredState) machineStep {
 		g := &guest{guestSeen: runningGuest()}

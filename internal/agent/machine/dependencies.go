@@ -74,7 +74,7 @@ type VolumeStates interface {
 	AttachedForMachine(volumeID string) bool
 }
 
-// ImageStates reports which images this server has during a reconcile pass.
+// ImageStates is used during a reconcile pass to find out which images this server stores.
 type ImageStates interface {
 	// Has reports whether an image is completely stored on this server.
 	Has(imageID string) bool

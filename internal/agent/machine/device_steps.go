@@ -19,11 +19,11 @@ import (
 
 // This file hot-plugs and unplugs the disks and NICs of running guests.
 //
-// The machine's record lists every device that could be present in the guest: a device is added to
-// the record before it is plugged in, and stays there until the guest has released it. Migrations
-// and checkpoints depend on this list. They start only if the guest has exactly the recorded
-// devices, and the list does not change while they run. A volume is detached from this server only
-// after the record shows that the guest has released it.
+// The machine's record lists every device that could be present in the guest. A device is added to
+// the list before it is plugged in, and stays in the list until the guest has released it.
+// Migrations and checkpoints depend on this list. They start only if the guest has exactly the
+// recorded devices, and the list does not change while they run. A volume is detached from this
+// server only after the machine's record shows that the guest has released the disk.
 
 // hotplug adds, removes and resizes the devices of running guests.
 type hotplug struct {
@@ -34,8 +34,9 @@ type hotplug struct {
 }
 
 const (
-	// unplugTimeoutTicks is how long a guest has to release a device, and hotplugRetryTicks is the
-	// interval between attempts. Both are in ticks.
+	// unplugTimeoutTicks is the time that a guest is given to release a device. hotplugRetryTicks
+	// is the interval between hot-plug attempts. Both are multiples of the agent's tick
+	// (agent.Options.Tick).
 	unplugTimeoutTicks = 5
 	hotplugRetryTicks  = 10
 )

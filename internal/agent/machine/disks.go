@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// observeDisks summarizes the attachments that a machine's guest needs or uses.
+// observeDisks summarizes the state of the volume attachments that a machine's guest needs or uses.
 func (p *Pass) observeDisks(m *argonv1.Machine) disksSeen {
 	seen := disksSeen{ready: true}
 	for _, id := range p.disksOf(m) {
@@ -24,8 +24,9 @@ func (p *Pass) observeDisks(m *argonv1.Machine) disksSeen {
 	return seen
 }
 
-// disksOf returns the volumes that a machine's guest has or will be started with. It excludes
-// volumes that are waiting to be hot-plugged.
+// disksOf returns the volumes that a machine's guest currently uses. If the guest has not started
+// yet, it returns the volumes that the guest will start with. It excludes volumes that are waiting
+// to be hot-plugged.
 func (p *Pass) disksOf(m *argonv1.Machine) []string {
 	c := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId())
 	switch local := p.rc.table.machines[m.GetMeta().GetId()]; {
@@ -39,8 +40,7 @@ func (p *Pass) disksOf(m *argonv1.Machine) []string {
 	return record.DesiredDisks(m)
 }
 
-// hasPluggableDisk reports whether a volume that is waiting to be hot-plugged into the machine's
-// guest is ready.
+// hasPluggableDisk reports whether any volume is ready to be hot-plugged into the machine's guest.
 func (p *Pass) hasPluggableDisk(m *argonv1.Machine) bool {
 	return slices.ContainsFunc(record.PendingChange(m).Attach, func(id string) bool {
 		return p.volumes.Serves(id, m.GetMeta().GetId())

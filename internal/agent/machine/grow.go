@@ -71,8 +71,9 @@ func needsGrowth(previous []*argonv1.DiskSize, want *argonv1.DiskSize) bool {
 	})
 }
 
-// initialDiskSizes returns the sizes with which a guest starts. Reporting them from the beginning
-// saves a second status write after the first growDisks.
+// initialDiskSizes returns the disk sizes with which a guest starts. These sizes go into the
+// machine's status from the start, so that the first call to growDisks does not cause a second
+// status write.
 func (l *launcher) initialDiskSizes(m *argonv1.Machine) (sizes []*argonv1.DiskSize) {
 	st := l.View.State()
 	for _, d := range record.EffectiveHardware(m).GetDisks() {

@@ -55,9 +55,9 @@ func (mon *monitor) pollGuestAgent(ctx context.Context, g *guest) {
 	}
 }
 
-// guestPause describes a pause during which the guest's clock was stopped. Its machine and since
-// fields, which name the machine and the start of the pause, are set only if the pause should be
-// reported as an event.
+// guestPause describes a pause during which the guest's clock was stopped. The "machine" field
+// names the machine, and the "since" field is the start of the pause. Both fields are set only if
+// the pause should be reported as an event.
 type guestPause struct {
 	machine *argonv1.Machine
 	since   time.Time

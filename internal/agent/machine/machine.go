@@ -81,8 +81,9 @@ type stopSeen struct {
 
 // limitsSeen tracks the limits that were applied to a guest.
 type limitsSeen struct {
-	// The set field holds the limits that were last applied. The unknown field is true if the guest
-	// was started by an earlier daemon process, so that its limits are not known.
+	// The "set" field holds the limits that were last applied. The "unknown" field is true if an
+	// earlier daemon process started the guest, in which case the current daemon does not know the
+	// guest's limits.
 	set     hypervisor.Limits
 	unknown bool
 	// detail describes the limits that could not be applied.
@@ -91,16 +92,18 @@ type limitsSeen struct {
 
 // portsSeen tracks a guest's forwarded ports.
 type portsSeen struct {
-	// The set field holds the guest-side ports, sorted. The unknown field is true if the guest was
-	// started by an earlier daemon process, so that its ports are not known.
+	// The "set" field holds the guest-side ports, sorted. The "unknown" field is true if an earlier
+	// daemon process started the guest, in which case the current daemon does not know the guest's
+	// ports.
 	set     []string
 	unknown bool
 }
 
 // secretsSeen tracks the secrets that are mounted in a guest as files.
 type secretsSeen struct {
-	// notified lists the secret versions that the guest knows about. The unknown field is true if
-	// the guest was started by an earlier daemon process, so that those versions are not known.
+	// notified lists the secret versions that the guest has been notified of. The "unknown" field
+	// is true if an earlier daemon process started the guest, in which case the current daemon does
+	// not know those versions.
 	notified string
 	unknown  bool
 }
@@ -109,10 +112,10 @@ type secretsSeen struct {
 type hardwareSeen struct {
 	// unplugPending is set if the guest was asked to release a device and has not done so.
 	unplugPending bool
-	// recheck is set if the devices must be reconciled again, because an unplug is pending, a
-	// change failed, or the guest was started by an earlier daemon process. If a change failed, the
-	// field named after holds the time of the next attempt, and the detail field describes the
-	// error.
+	// recheck is set if the guest's devices must be reconciled again. This happens when an unplug
+	// is pending, when a device change failed, or when an earlier daemon process started the guest.
+	// After a failed change, the "after" field holds the time of the next attempt, and the "detail"
+	// field describes the error.
 	recheck bool
 	after   time.Time
 	detail  string
@@ -143,10 +146,10 @@ type disksSeen struct {
 	ready bool
 	// endReason explains why an attachment used by the guest has ended, or is empty if none has.
 	endReason string
-	// waitReason explains why the attachments are not ready or, if there is a guest, why its I/O is
-	// blocked. It is empty if nothing is waiting.
+	// waitReason explains why the volume attachments are not ready. If the machine already has a
+	// guest, it explains why the guest's I/O is blocked. It is empty if nothing is waiting.
 	waitReason string
-	// full is set if the wait is for free disk space.
+	// full is set if a volume is waiting for free disk space.
 	full bool
 	// held is set if at least one volume is attached.
 	held bool
@@ -175,7 +178,8 @@ const (
 	grow
 	// reap removes a guest whose process has exited and handles the cause of the exit.
 	reap
-	// check verifies the checkpoint that a machine resumes from and rolls its disks back.
+	// check verifies the checkpoint that a machine resumes from, and rolls the machine's disks back
+	// to that checkpoint.
 	check
 	// restore creates a guest from a checkpoint's memory.
 	restore
@@ -277,9 +281,9 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	return noMachineStep
 }
 
-// haltTimeout is how long a guest's process may stay halted (stopped by a signal) before the guest
-// is replaced. It counts from the time the halt is detected, when the process has already been
-// unresponsive for a second.
+// haltTimeout is how long a guest's process may stay halted by a signal such as SIGSTOP before the
+// guest is replaced. The timeout starts when the halt is detected. By then, the process has already
+// been unresponsive for a second.
 const haltTimeout = 2 * time.Second
 
 // isHalted reports whether a guest's process has been stopped by a signal for at least haltTimeout.
@@ -298,7 +302,8 @@ func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 }
 
 // needsDeviceChange reports whether a guest's devices need to be reconciled. Devices do not change
-// during a migration, because the target guest is built from them.
+// during a migration, because the target guest is created with the same devices as the source
+// guest.
 func needsDeviceChange(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
 	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) { // A container is replaced instead.
 		return false
@@ -353,9 +358,11 @@ func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
 	return noMachineStep
 }
 
-// noteStop records when a stop was first requested. If the request is withdrawn and the guest has
-// not shut down within the stop timeout, noteStop clears the recorded power button press, so that a
-// later poweroff is treated as initiated by the guest.
+// noteStop records when a stop was first requested.
+//
+// A stop request can be withdrawn after the power button was pressed. If the guest is then still
+// running when the stop timeout expires, noteStop forgets the button press. A later poweroff
+// therefore counts as initiated by the guest.
 func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
 	stops := stopRequested(m, *g)
 	switch {

@@ -111,10 +111,11 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 }
 
 // recordStarting marks the machine as starting in the catalog, immediately before its guest is
-// started. This ensures that the record does not still show the previous guest as running, and that
-// a machine that was moved or stopped in the meantime is not started. recordStarting also calls the
-// hardware callback, stores the result as the machine's active hardware, and returns the machine
-// with that hardware applied.
+// started. The write has two purposes. It stops the machine's record from showing the previous
+// guest as running. It also prevents the start if the machine was moved or stopped in the meantime.
+//
+// recordStarting also calls the hardware callback and stores the result as the machine's active
+// hardware. It returns the machine with that hardware applied.
 func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {

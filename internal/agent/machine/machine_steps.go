@@ -92,9 +92,9 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	p.plan.Add(key, j)
 }
 
-// machineJob returns the job that executes a step, and the job's key. The job's Step field is
-// incomplete: it holds only a suffix that distinguishes the job from others for the same step. The
-// caller prepends the step name and epoch.
+// machineJob returns the job that executes a step, and the job's key. The job's Step field holds
+// only a suffix, which distinguishes this job from other jobs for the same step. The caller
+// completes the field by prepending the step name and the epoch.
 func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *guest, seen machineSeen) (key string, j reconcile.Job) {
 	rc, key := p.rc, "machine/"+id
 	switch step {
@@ -216,18 +216,18 @@ func (p *Pass) missingPrerequisite(m *argonv1.Machine) string {
 	return ""
 }
 
-// differs reports whether an observation would change the record.
+// differs reports whether writing an observation would change the machine's record.
 func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) bool {
 	probe := &argonv1.Machine{Assignment: &argonv1.Assignment{Epoch: m.GetAssignment().GetEpoch()}, Status: m.GetStatus()}
 	return o.apply(probe, rc.ServerID, now)
 }
 
 // report writes an observation to the machine's record and emits an event. It does neither if the
-// epoch, the desired state or the status has changed since the observation was made.
+// machine's epoch, desired state or status has changed since the observation was made.
 //
-// Stale observations are harmful. For example, in an outdated view, a machine that has just powered
-// itself off appears to need starting. Likewise, if a restarting machine were reported as stopped,
-// it would be assigned to another server.
+// Stale observations are harmful. For example, in an outdated catalog view, a machine that has just
+// powered itself off appears to need starting. Likewise, if a restarting machine were reported as
+// stopped, it would be assigned to another server.
 func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
 	var old *argonv1.MachineStatus
 	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
@@ -343,8 +343,8 @@ func (rc *Reconciler) driverFor(m *argonv1.Machine) (hypervisor.Hypervisor, hype
 	return driver, probe.Acceleration, nil
 }
 
-// limit applies limits to a guest. Limits that the server or guest does not support are reported in
-// the machine's status and are not retried until they change.
+// limit applies resource limits to a guest. If the server or the guest does not support a limit,
+// the machine's status reports that. An unsupported limit is not retried until the limits change.
 func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Limits) error {
 	detail := ""
 	limiter, err := hypervisor.As[hypervisor.Limiter](g.handle)
@@ -379,7 +379,7 @@ func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest)
 	return nil
 }
 
-// reloadSecrets notifies a guest of the secret versions in its record.
+// reloadSecrets notifies a guest of the secret versions that the machine's record lists.
 func (rc *Reconciler) reloadSecrets(ctx context.Context, m *argonv1.Machine, g *guest) error {
 	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()

@@ -15,7 +15,7 @@ import (
 
 // This file detects guest exits and cleans up after them.
 
-// monitor polls running guests and their guest agents, and stores the results in the table.
+// monitor polls running guests and their guest agents, and stores the results in the guestTable.
 type monitor struct {
 	reconcile.Env
 	table *guestTable

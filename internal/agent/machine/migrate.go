@@ -40,12 +40,13 @@ func checkIncomingMigration(st *catalog.State, serverID, from, guestID string) e
 }
 
 // shouldResumeAfterMigration reports whether a guest should run again after a migration paused it
-// or detached its disks. The caller has checked that the record assigns the machine to this guest,
-// so no other guest can own the machine while this server holds its lease.
+// or detached its disks. The caller has checked that the machine's record assigns the machine to
+// this guest. No other guest can therefore own the machine while this server holds its lease.
 //
 // On the target server, the guest resumes because the handover was committed. On the source server,
-// the guest resumes once its migration has been removed from the record, because the handover can
-// then no longer commit. It resumes even if a newer migration has been requested since.
+// the guest resumes once its migration has been removed from the machine's record, because the
+// handover can then no longer commit. The source guest resumes even if a newer migration has been
+// requested since.
 func shouldResumeAfterMigration(m *argonv1.Machine, g guestSeen) bool {
 	switch mig := m.GetAssignment().GetMigration(); {
 	case g.phase.is == arriving:
@@ -70,8 +71,9 @@ func beingSent(m *argonv1.Machine, g guestSeen) bool {
 		g.status.Reason == hypervisor.ByRequest
 }
 
-// inTransit reports whether a migration makes the guest's status meaningless, because the guest is
-// paused briefly or does not own the machine yet.
+// inTransit reports whether the guest's status is meaningless because of a migration. On the source
+// server, the guest is only briefly paused. On the target server, the guest does not own the
+// machine yet.
 func inTransit(g guestSeen) bool {
 	switch g.status.State {
 	case hypervisor.Receiving, hypervisor.Switchover, hypervisor.Migrated:
@@ -94,7 +96,7 @@ const (
 	noMigrationStep migrationStep = iota
 	// send transfers the guest and hands the machine over to the target.
 	send
-	// abortMigration removes the migration from the record.
+	// abortMigration removes the migration from the machine's record.
 	abortMigration
 )
 

@@ -137,9 +137,9 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 	return mg.handOver(ctx, m, report)
 }
 
-// handOver assigns the machine to the guest on the target server. Until that is committed, the
-// source guest owns the machine and neither guest runs. handOver retries until it knows the
-// outcome. If ctx is done first, the outcome must be read from the record.
+// handOver assigns the machine to the guest on the target server. Until that catalog write commits,
+// the source guest owns the machine and neither guest runs. handOver retries until it knows whether
+// the write committed. If ctx is done first, only the machine's record shows the outcome.
 func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *argonv1.MigrationReport) error {
 	mig := m.GetAssignment().GetMigration()
 	for {
@@ -175,8 +175,9 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 	}
 }
 
-// stillCurrent reports whether the machine's assignment and migration are unchanged. Its first
-// argument is the latest record, and its second is the record from which the step was chosen.
+// stillCurrent reports whether the machine's assignment and migration are unchanged. It compares
+// the machine's latest record (the first argument) with the record on which the current step was
+// based (the second argument).
 func (mg *migrations) stillCurrent(now, decided *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
 		now.GetAssignment().GetMigration() != nil && now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
@@ -190,8 +191,8 @@ func (mg *migrations) serverName(id string) string {
 	return id
 }
 
-// abort ends a migration and leaves the guest on this server. The migration is removed from the
-// record first, so that the handover can no longer commit.
+// abort ends a migration and leaves the guest on this server. It first removes the migration from
+// the machine's record, so that the handover can no longer commit.
 func (mg *migrations) abort(ctx context.Context, m *argonv1.Machine, g *guest, why string) error {
 	// Finish the abort even if the daemon is shutting down.
 	ctx = context.WithoutCancel(ctx)

@@ -147,7 +147,8 @@ func TestNextForMachineDuringMigration(t *testing.T) {
 	}
 }
 
-// Given the same record, at most one server lets its guest run, whatever the guests' states.
+// If both servers see the same machine record, at most one of them lets its guest run. This holds
+// whatever state each guest is in.
 func TestAtMostOneServerRunsGuest(t *testing.T) {
 	states := []hypervisor.RunState{hypervisor.Running, hypervisor.Paused, hypervisor.Receiving, hypervisor.Switchover, hypervisor.Migrated}
 	rapid.Check(t, func(t *rapid.T) {
@@ -180,7 +181,7 @@ func TestAtMostOneServerRunsGuest(t *testing.T) {
 }
 
 // A guest that is paused briefly for a migration is not reported as paused. A guest that is paused
-// for another reason is.
+// for any other reason is reported as paused.
 func TestObserveMigratingGuest(t *testing.T) {
 	for _, tt := range []struct {
 		reason hypervisor.PauseReason

@@ -39,9 +39,9 @@ type phaseEvent uint8
 const (
 	// receiveBegan means that the guest is the target of a migration.
 	receiveBegan phaseEvent = iota
-	// restoreSettled ends the phase that follows a restore from a checkpoint. It occurs when the
-	// catalog view no longer shows the resume request, or when it is unknown whether the write that
-	// clears the request succeeded.
+	// restoreSettled ends the "restored" phase. The event occurs when the catalog view no longer
+	// shows the machine's resume request. It also occurs when the write that clears that request
+	// has an unknown outcome.
 	restoreSettled
 	// guestResumed means that the guest was resumed after a migration paused it.
 	guestResumed
@@ -52,7 +52,7 @@ const (
 	disksReleased
 	// sendEnded means that the sending job has finished, successfully or not.
 	sendEnded
-	// migrationAborted means that the migration was removed from the record.
+	// migrationAborted means that the migration was removed from the machine's record.
 	migrationAborted
 )
 
@@ -66,8 +66,8 @@ func (e phaseEvent) String() string {
 // invalid.
 //
 // The saving and sending phases never overlap, because both hold the guest's device lock
-// (lockDevices). A guest can be resumed before the job that sends its memory learns that the
-// migration was aborted. The guest then stays in the sending phase until that job finishes.
+// (lockDevices). When a migration is aborted, the guest can resume before the sending job notices
+// the abort. The guest then stays in the sending phase until that job finishes.
 var transitions = map[phase]map[phaseEvent]phase{
 	steady:      {receiveBegan: arriving, guestResumed: steady, saveBegan: saving, sendBegan: sending, sendEnded: steady, migrationAborted: steady},
 	restored:    {restoreSettled: steady, migrationAborted: restored},
@@ -77,12 +77,13 @@ var transitions = map[phase]map[phaseEvent]phase{
 	handingOver: {guestResumed: steady, sendEnded: handingOver, migrationAborted: steady},
 }
 
-// guestPhase is a guest's phase together with the operation that it refers to.
+// guestPhase is a guest's phase together with the checkpoint or migration that the phase belongs
+// to.
 type guestPhase struct {
 	is phase
-	// The field named of holds the ID of the checkpoint that the guest was restored from, or the ID
-	// of the guest's current or most recent outgoing migration. The ID distinguishes that migration
-	// from a later one.
+	// The "of" field holds a checkpoint ID or a migration ID. For a restored guest, it identifies
+	// the checkpoint that the guest was restored from. Otherwise it identifies the guest's current
+	// or most recent outgoing migration, so that a later migration is not mistaken for that one.
 	of string
 }
 

@@ -71,8 +71,8 @@ func TestPhases(t *testing.T) {
 	}
 }
 
-// For any sequence of events, a guest's disks are released only while it is being sent, and the
-// guest can return to steady.
+// For any sequence of events, a guest's disks are released only while its memory is being sent to
+// another server. The guest can always return to the steady phase.
 func TestPhasesReturnToSteady(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := guestPhase{is: rapid.SampledFrom([]phase{steady, restored}).Draw(t, "begins")}

@@ -51,8 +51,8 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
 		})
 	}
-	// Storing the probe's result must be the job's last action. Once the result is set, the job is
-	// no longer planned, so its context is canceled.
+	// Storing the probe's result must be the job's last action. Once the result is stored, the next
+	// reconcile pass no longer plans this job and cancels the job's context.
 	rc.table.mu.Lock()
 	rc.table.probe = &probe
 	rc.table.mu.Unlock()
@@ -65,8 +65,8 @@ func accelerationOf(a hypervisor.Acceleration) argonv1.Acceleration {
 	return is
 }
 
-// emitOnce emits an event unless an identical one is among the subject's most recent events.
-// Otherwise the event would be repeated at every daemon restart.
+// emitOnce emits an event unless an identical event is among the most recent events about the same
+// object. Without this check, the event would be repeated at every daemon restart.
 func (rc *Reconciler) emitOnce(ctx context.Context, e *argonv1.Event) {
 	last, err := rc.Store.Events.List(ctx, 20, catalog.EventFilter{Kind: e.GetKind(), Name: e.GetSubjectName()})
 	if err != nil {

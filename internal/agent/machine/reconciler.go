@@ -20,8 +20,9 @@ const (
 	diskWaitGrace = 2 * time.Second
 	// resumeInterval is how often a guest that is paused by a full disk is resumed.
 	resumeInterval = 10 * time.Second
-	// hypervisorTimeoutTicks is how many ticks a hypervisor has to respond before the step is
-	// retried or another step is chosen.
+	// hypervisorTimeoutTicks is the time limit for a hypervisor to respond, in multiples of the
+	// agent's tick (reconcile.Env.Tick). After a timeout, the step is retried or another step is
+	// chosen.
 	hypervisorTimeoutTicks = 15
 	// agentProbeTicks is the interval between guest agent queries until the agent responds, and
 	// agentPollTicks is the interval after that. Both are in ticks.
@@ -88,8 +89,8 @@ func (rc *Reconciler) Load() (machineIDs []string, guests int) {
 	return slices.Sorted(maps.Keys(rc.table.machines)), guests
 }
 
-// LastStart returns when the last attempt to start a machine's guest was admitted under the start
-// limit, or the zero time if there was none.
+// LastStart returns the time at which the start limit (Options.StartLimit) last allowed the
+// machine's guest to start. It returns the zero time if no start has been allowed yet.
 func (rc *Reconciler) LastStart(machineID string) time.Time {
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()

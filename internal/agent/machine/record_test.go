@@ -15,9 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
-// A job completes its catalog write and emits its event even if it is canceled. This matters
-// because the write can appear in the catalog view, and cause the job to be canceled, before the
-// write's response arrives.
+// A job completes its catalog write and emits its event even if the job is canceled. This matters
+// because the write can appear in the catalog view before its response arrives. The next reconcile
+// pass then cancels the job while the job is still waiting for that response.
 func TestWriteCompletesAfterJobCanceled(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()

@@ -137,8 +137,8 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 	}
 }
 
-// stillCurrent reports whether the machine's assignment and resume request are unchanged. Its first
-// argument is the latest record, and m is the earlier one.
+// stillCurrent reports whether the machine's assignment and resume request are unchanged. It
+// compares the machine's latest record (the first argument) with the earlier record m.
 func (cp *checkpoints) stillCurrent(now, m *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() && record.ToRun(now) &&
 		now.GetRun().GetResume() != nil && now.GetRun().GetResume().GetCheckpointId() == m.GetRun().GetResume().GetCheckpointId()

@@ -46,9 +46,9 @@ type observation struct {
 }
 
 // observe returns the state of a machine that is assigned to this server. ok is false while the
-// state is unknown, which happens in two cases. Either the daemon has found a guest but has not
-// connected to it yet, or this server is not allowed to start workloads and another server might
-// have taken the machine over.
+// state is unknown, which happens in two cases. In the first, the daemon has found a guest but has
+// not connected to it yet. In the second, this server is not allowed to start workloads, so another
+// server might have taken the machine over.
 func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool) (o observation, ok bool) {
 	if !reconcile.AssignedTo(m, serverID) {
 		return observation{}, false
@@ -119,7 +119,8 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	return o
 }
 
-// processHalted is the reason reported when a guest in state hypervisor.Halted is paused or killed.
+// processHalted is the status reason for a guest in state hypervisor.Halted. It is used when such a
+// guest is reported as paused, and when it is killed.
 const processHalted = "guest process was stopped by a signal"
 
 // apply writes an observation to a machine's status and reports whether the status changed.

@@ -53,8 +53,8 @@ type guest struct {
 	// driver is the hypervisor that runs the guest.
 	driver hypervisor.Hypervisor
 	handle hypervisor.Guest // nil until adopted
-	// plugger is the handle field converted to a Plugger, or nil if the guest does not support
-	// hotplug.
+	// plugger is the guest's hypervisor handle converted to a hypervisor.Plugger. It is nil if the
+	// guest does not support hotplug.
 	plugger hypervisor.Plugger
 	since   time.Time
 	// statusSeq counts status updates.

@@ -75,8 +75,8 @@ func (s *Server) Planned(took time.Duration) { s.plan.Observe(took.Seconds()) }
 // Add registers additional collectors.
 func (s *Server) Add(extra ...prometheus.Collector) { s.registry.MustRegister(extra...) }
 
-// RegisterLeader exports the number of warnings in `argon status`, a metric that only the leader
-// has. The metric is exported until the returned function is called.
+// RegisterLeader exports the number of warnings that `argon status` shows. Only the leader has this
+// metric. The metric is exported until the returned function is called.
 func (s *Server) RegisterLeader(warnings func() int) (end func()) {
 	c := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "argon_cluster_warnings",

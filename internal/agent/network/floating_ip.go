@@ -33,10 +33,10 @@ func (n *Reconciler) Release(m *argonv1.Machine) error {
 	return n.fabric.ReleaseStaleIPs()
 }
 
-// withoutReleased returns the networks without the floating IPs that this server has given up
-// because their machines are about to migrate. The released argument maps the IDs of those machines
-// to migration IDs. If a migration fails, it disappears from the machine's record and the floating
-// IP belongs to this server again.
+// withoutReleased returns the networks without the floating IPs that this server has released. A
+// server releases a machine's floating IPs just before the machine migrates. The released argument
+// maps the ID of each such machine to the ID of its migration. A failed migration is removed from
+// the machine's record, and the floating IPs then belong to this server again.
 func withoutReleased(list []layout.Network, released map[string]string) []layout.Network {
 	list = slices.Clone(list)
 	for i, n := range list {

@@ -11,8 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// When this server gives up a floating IP for a migration, it takes the address back only once the
-// migration is removed from the record, which means that the machine stays on this server.
+// This server gives up a machine's floating IP when the machine is about to migrate. The server
+// takes the address back only if the machine stays. It knows this once the migration is removed
+// from the machine's record.
 func TestWithoutReleased(t *testing.T) {
 	of := func(leaves string) []layout.Network {
 		return []layout.Network{{FloatingIPs: []layout.FloatingIP{{Machine: "web", OutgoingMigration: leaves}, {Machine: "db"}}}}

@@ -62,15 +62,15 @@ type Reconciler struct {
 	encryption func() *argonv1.Encryption
 
 	mu sync.Mutex
-	// feed delivers the catalog changes that are newer than the catalog snapshot in the state
-	// field. The list field holds this server's networks as of that snapshot.
+	// The "state" field holds a snapshot of the catalog, and feed delivers the changes made since
+	// that snapshot. The "list" field holds this server's networks as of that snapshot.
 	feed  *catalog.Feed
 	state *catalog.State
 	list  []layout.Network
 	// released maps machine IDs to migration IDs; see withoutReleased.
 	released map[string]string
-	// routers are the BGP peers. The served field holds the networks that are configured in the
-	// kernel, whose floating IPs are announced to those peers.
+	// routers are the BGP peers. The "served" field holds the networks that are configured in the
+	// kernel. The floating IPs of those networks are announced to the routers.
 	routers []layout.Router
 	served  []layout.Network
 }

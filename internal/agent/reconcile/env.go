@@ -19,7 +19,8 @@ type Env struct {
 	// View is the cached view of the catalog. It must already be running.
 	View *catalog.View
 	Now  func() time.Time
-	// Tick is the longest interval between two passes, and the unit of several timeouts.
+	// Tick is the longest interval between two reconcile passes. Several timeouts are defined as
+	// multiples of Tick.
 	Tick time.Duration
 	Log  *slog.Logger
 }

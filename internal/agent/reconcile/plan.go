@@ -14,9 +14,9 @@ type Plan struct {
 	State *catalog.State
 	// Now is the time at which the pass began.
 	Now time.Time
-	// Allowed reports whether, when the pass began, this server held its lease and State had been
-	// read after that lease was granted. If it is false, a reconciler must not start a guest or
-	// attach a volume.
+	// Allowed reports whether reconcilers may start guests and attach volumes in this pass. It is
+	// true if two conditions held when the pass began: this server held its lease, and State had
+	// been read after that lease was granted.
 	Allowed bool
 
 	runner *Runner

@@ -35,8 +35,8 @@ type Job struct {
 	Step string
 	// Cancelable marks a job that may block for a long time and can be canceled.
 	Cancelable bool
-	// Urgent lets the job start at once even if its object is backing off after a failure, provided
-	// that a different step failed.
+	// Urgent lets the job skip the backoff that follows a failed job for the same object. The
+	// backoff still applies if the failed job had the same Step.
 	Urgent bool
 	Run    func(context.Context) error
 	cancel context.CancelFunc

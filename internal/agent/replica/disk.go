@@ -16,17 +16,17 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// This file records the health of this server's disks in its record, and deletes replicas that were
-// left on a failed disk.
+// This file writes the health of this server's disks to the server's catalog record. It also
+// deletes replicas that were left on a failed disk.
 
 // diskUse is the observed state of this server's disks. Reconciler.mu guards it.
 type diskUse struct {
 	leftovers map[Leftover]bool
-	// unrecorded maps the name of each disk that was taken out of use to the number of replicas on
-	// it that the catalog does not list.
+	// unrecorded counts the replicas that remain on each retired disk although the catalog does not
+	// list them. It is keyed by disk name.
 	unrecorded map[string]int
-	// measured is the time of the last measurement, usage is its result, and fill is each disk's
-	// fill level.
+	// The "measured" field is the time of the last disk measurement, and "usage" is the result of
+	// that measurement. The "fill" field holds each disk's fill level.
 	measured time.Time
 	usage    *argonv1.Usage
 	fill     map[string]fill
@@ -63,8 +63,8 @@ func (rc *Reconciler) ReplicaFound(volumeID string, replicaID uint32) {
 	}
 }
 
-// retireDisk stops using a disk on which the catalog lists no replica. It first counts the replicas
-// that are stored on the disk nevertheless.
+// retireDisk stops using a disk on which the catalog lists no replica. The disk may still hold
+// replicas that the catalog does not list, so retireDisk counts those first.
 func (rc *Reconciler) retireDisk(name string) error {
 	rc.mu.Lock()
 	count := 0
@@ -169,9 +169,10 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 }
 
 // planDiskChoice records which disk will hold a new replica. It does so before anything is created
-// on that disk, so that the leader knows what to rebuild if the disk hangs. If the replica already
-// exists, its current disk is recorded. That happens when the replica was created before the server
-// had a second disk, or before a catalog restore.
+// on that disk, so that the leader knows what to rebuild if the disk hangs.
+//
+// The replica may already exist, if it was created before the server had a second disk or before a
+// catalog restore. In that case, the replica's current disk is recorded.
 func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
 	var name string
 	if exists {
@@ -194,8 +195,8 @@ func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argo
 	}})
 }
 
-// deferRemoval removes a replica from the record although its disk is unusable. Its files are
-// deleted when the disk recovers.
+// deferRemoval removes a replica from the volume's record although the replica's disk is unusable.
+// The replica's files are deleted when the disk recovers.
 func (rc *Reconciler) deferRemoval(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) error {
 	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
 	left := Leftover{volumeID, replicaID, record.DiskOf(r)}

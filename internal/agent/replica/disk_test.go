@@ -10,8 +10,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// If the server cannot find a recorded disk, for example after a restore, the event tells the
-// operator that the disk can be physically removed only if the disk is known to be empty.
+// A server may fail to find a disk that its record lists, for example after a restore. The
+// resulting event must not tell the operator to physically remove the disk, unless the disk is
+// known to be empty.
 func TestMissingDiskIsNotRetired(t *testing.T) {
 	for name, c := range map[string]struct {
 		leaving, replica bool

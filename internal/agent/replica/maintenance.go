@@ -22,7 +22,7 @@ type maintenanceStep uint8
 
 const (
 	settled maintenanceStep = iota
-	// forgetSnapshots unlinks the snapshots that are no longer in the record.
+	// forgetSnapshots unlinks the snapshots that are no longer in the volume's record.
 	forgetSnapshots
 	// recordFlattened records that the replica no longer reads from its base.
 	recordFlattened
@@ -36,9 +36,11 @@ func (s maintenanceStep) String() string {
 	return [...]string{"rest", "forget snapshots", "record flattened", "copy base", "compact all"}[s]
 }
 
-// nextMaintenance returns a replica's next maintenance step and the snapshots to delete, which
-// exist locally but were removed from the volume's record. A local snapshot whose ID the record has
-// not allocated yet is kept, because it was taken after the cached record was read.
+// nextMaintenance returns a replica's next maintenance step and the snapshots to delete. Those
+// snapshots exist locally but were removed from the volume's record.
+//
+// The cached record can be older than a local snapshot. A snapshot is therefore kept if the record
+// has not allocated its ID yet.
 func nextMaintenance(v *argonv1.Volume, r *argonv1.Replica, seen device.ReplicaInfo) (step maintenanceStep, forget []uint32) {
 	for _, id := range seen.Snapshots {
 		recorded := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetId() == id })
@@ -135,9 +137,9 @@ func (rc *Reconciler) recordFlattened(ctx context.Context, v *argonv1.Volume, re
 	return nil
 }
 
-// runThrottled runs a long operation step by step, one operation at a time on this server. After
-// each step it pauses for as long as the step took, which leaves at least half of the disk's time
-// to guests.
+// runThrottled runs a long disk operation step by step. Only one such operation runs at a time on
+// this server. After each step, runThrottled pauses for as long as the step took. This leaves at
+// least half of the disk's time to guests.
 func (rc *Reconciler) runThrottled(ctx context.Context, step func() (more bool, err error)) error {
 	select {
 	case rc.throttleSem <- struct{}{}:

@@ -115,7 +115,7 @@ type Pass struct {
 	rc     *Reconciler
 	plan   *reconcile.Plan
 	images ImageStates
-	// own holds this server's disks as planDisk observed them.
+	// own is a server record that holds this server's disks, as planDisk observed them.
 	own *argonv1.Server
 }
 

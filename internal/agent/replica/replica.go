@@ -53,12 +53,14 @@ type observedReplica struct {
 }
 
 // nextForReplica returns a replica's next step. The boolean result is true if the new replica
-// shares no data with the others, so that the primary must resync it in full.
+// shares no data with the other replicas. The primary must then resync it in full.
 //
-// It is worth fetching a base image first, because a replica that is created from the base lacks
-// only the writes made since the volume was first attached. A new replica starts empty in two
-// cases. Either the base is a snapshot of another volume that this server does not have (snapshots
-// are never fetched), or the volume is in use and its image is unavailable.
+// A base image is fetched before the replica is created. A replica that starts from the base lacks
+// only the writes made since the volume was first attached.
+//
+// A new replica starts empty in two cases. In the first, the base is a snapshot of another volume
+// and is not stored on this server. Snapshots are never fetched. In the second, the volume is in
+// use and its base image is unavailable.
 func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica) (step replicaStep, behind bool) {
 	fresh, base := v.GetEpoch() == 0, v.GetBase()
 	removing := record.BeingRemoved(r)
@@ -92,8 +94,9 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica)
 			return createReplica, true // its disk was replaced
 		}
 	case argonv1.ReplicaState_REPLICA_STATE_IN_SYNC:
-		// Report the missing replica now. A primary would detect it, but until the volume is next
-		// attached, the volume would appear to have more redundancy than it does.
+		// Report the missing replica now. A primary would also detect the loss, but only when the
+		// volume is next attached. Until then, the volume would appear to have more redundancy than
+		// it does.
 		if !seen.exists && seen.spare {
 			return markReplicaMissing, false
 		}
@@ -177,14 +180,16 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 	return rc.recordCreated(ctx, v, req, made)
 }
 
-// recordCreated records that a replica was created. The replica is in sync if it has the same
-// initial content as the others and the volume was never attached. Otherwise it is out of sync: it
-// lacks the writes made since the first attachment, or all data if its initial content differs. A
-// concurrent first attachment cannot be missed: it increments the volume's epoch, which makes this
-// update's compare-and-swap fail.
+// recordCreated records that a replica was created. The replica is in sync if the volume was never
+// attached and the replica has the same initial content as the other replicas. Otherwise the
+// replica is out of sync. If the initial content is the same, the replica lacks only the writes
+// made since the first attachment. If the initial content differs, the replica lacks all data.
 //
-// The update also requires that the record still names the base from which the replica was created,
-// because a base that no replica needs may be deleted.
+// A concurrent first attachment cannot be missed. It increments the volume's epoch, which makes
+// this update's compare-and-swap fail.
+//
+// The update also requires that the volume's record still names the base from which the replica was
+// created. This check is needed because a base that no replica needs may be deleted.
 func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req device.ReplicaSpec, made device.CreateResult) error {
 	bounded, cancel := reconcile.WriteContext(ctx)
 	defer cancel()

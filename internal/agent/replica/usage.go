@@ -111,9 +111,9 @@ func shouldReport(known, now *argonv1.Usage) bool {
 		known.GetTotalBytes() != now.GetTotalBytes()
 }
 
-// cpuUsageChanged reports whether a workload is new, or its CPU usage has changed by more than half
-// a CPU and more than a quarter of its previous value. Other workload metrics never trigger a
-// report; they are sent with the next one.
+// cpuUsageChanged reports whether any workload is new or has significantly changed its CPU usage. A
+// change is significant if it exceeds both half a CPU and a quarter of the previous value. Other
+// workload metrics never trigger a usage report, and are sent with the next report.
 func cpuUsageChanged(known, now []*argonv1.WorkloadUsage) bool {
 	was := map[string]uint32{}
 	for _, w := range known {
@@ -138,8 +138,8 @@ const (
 	fillFull
 )
 
-// fillOf returns the fill level for a disk usage measurement. The keep argument is the space that
-// replica placement leaves free.
+// fillOf returns the fill level for a disk usage measurement. The "keep" argument is the amount of
+// space that the scheduler leaves free when it places replicas.
 func fillOf(u *argonv1.Usage, keep uint64, before fill) fill {
 	free := u.GetFreeBytes()
 	// Apply hysteresis, so that a disk near the threshold does not emit a stream of events.

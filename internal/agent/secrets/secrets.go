@@ -54,7 +54,8 @@ func New(serverID, dir string, store *catalog.Store, view *catalog.View, peers *
 // Keys returns the key store. It fetches a missing key from other servers.
 func (m *Manager) Keys() *secret.Keys { return m.keys }
 
-// keyGoal is the part of the catalog that decides which encryption keys a server has.
+// keyGoal holds the catalog state that determines which secret encryption keys a server should
+// have.
 type keyGoal struct {
 	cluster  *argonv1.Cluster
 	confined bool
@@ -99,8 +100,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
-// syncSecretKeys fetches and deletes keys until this server has those that the catalog requires,
-// and records the newest key that this server has.
+// syncSecretKeys fetches and deletes secret encryption keys until this server has the keys that the
+// catalog requires. It then records the newest key that this server has.
 func (m *Manager) syncSecretKeys(ctx context.Context, goal keyGoal) error {
 	c := goal.cluster
 	switch {

@@ -31,8 +31,8 @@ type Reporter struct {
 	// View must be running.
 	View   *catalog.View
 	Events *catalog.EventQueue
-	// Observe returns a server record that holds the current observations. It sets only the fields
-	// that the function named report copies.
+	// Observe returns a server record that holds the current observations. It sets only the
+	// observed fields, which are the fields that this package's report function copies.
 	Observe func() (*argonv1.Server, error)
 	// PortsChanged and SpaceChanged trigger an immediate report.
 	PortsChanged, SpaceChanged <-chan struct{}
@@ -102,8 +102,8 @@ func report(s, now *argonv1.Server) {
 	s.CpuLevel, s.CpuName = now.GetCpuLevel(), now.GetCpuName()
 }
 
-// reportDiffers reports whether a record is out of date: capacity or usage has changed
-// significantly, or any other field has changed at all.
+// reportDiffers reports whether a server's record is out of date. The record is out of date if
+// capacity or usage has changed significantly, or if any other field has changed at all.
 func reportDiffers(known, now *argonv1.Server) bool {
 	if known.GetCapacity() == nil || resourcesDiffer(now.GetCapacity(), known.GetCapacity(), now.GetCapacity()) ||
 		resourcesDiffer(now.GetCapacity(), known.GetUsed(), now.GetUsed()) ||
@@ -113,7 +113,8 @@ func reportDiffers(known, now *argonv1.Server) bool {
 	return factsDiffer(known, now)
 }
 
-// factsDiffer reports whether a record is out of date in a field other than capacity and usage.
+// factsDiffer reports whether a server's record is out of date in a field other than capacity and
+// usage.
 func factsDiffer(known, now *argonv1.Server) bool {
 	next := proto.CloneOf(known)
 	report(next, now)
@@ -121,9 +122,9 @@ func factsDiffer(known, now *argonv1.Server) bool {
 	return !proto.Equal(known, next)
 }
 
-// resourcesDiffer reports whether resources have changed by more than a fraction of the capacity:
-// 1% for disk space, which drives replica placement, and 10% for memory, which always fluctuates
-// and drives no decision.
+// resourcesDiffer reports whether disk space or memory has changed significantly. The threshold for
+// disk space is 1% of capacity, because replica placement depends on it. The threshold for memory
+// is 10% of capacity, because memory usage always fluctuates and no decision depends on it.
 func resourcesDiffer(capacity, a, b *argonv1.Resources) bool {
 	differ := func(most, a, b uint64) bool { return max(a, b)-min(a, b) > most }
 	return differ(capacity.GetMemoryBytes()/10, a.GetMemoryBytes(), b.GetMemoryBytes()) ||

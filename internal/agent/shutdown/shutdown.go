@@ -25,7 +25,8 @@ type Guests interface {
 	ShutDown(ctx context.Context)
 }
 
-// Coordinator takes this server out of service and back. It keeps its state in the catalog.
+// Coordinator takes this server out of service before a shutdown, and returns it to service after
+// the next start. It keeps its state in the catalog.
 type Coordinator struct {
 	reconcile.Env
 	guests Guests
@@ -148,7 +149,8 @@ func (c *Coordinator) announceLeaving(ctx context.Context) bool {
 	return err == nil
 }
 
-// hasTemporaryRisk reports whether waiting would make the shutdown of a server safer.
+// hasTemporaryRisk reports whether stopping a server now carries a risk that will pass if the
+// server waits.
 func hasTemporaryRisk(st *catalog.State, serverID string) bool {
 	return slices.ContainsFunc(placement.ShutdownRisks(st, serverID), func(r placement.ShutdownRisk) bool { return r.Temporary })
 }
@@ -242,9 +244,9 @@ func (c *Coordinator) mark(ctx context.Context, change func(*argonv1.Server) err
 	return err
 }
 
-// awaitMoves waits until the server has no machines left, or until none of them has been moving for
-// the given duration. It does not treat a lack of catalog changes as idleness, because one move can
-// run for a long time without any change while other machines queue behind it.
+// awaitMoves waits until the server has no machines left, or until no machine has been moving for
+// the given duration. A period without catalog changes does not count as idle time. One move can
+// run for a long time without changing the catalog, while other machines wait for their turn.
 func awaitMoves(ctx context.Context, view *catalog.View, serverID string, idle time.Duration) {
 	pause := time.NewTimer(idle)
 	defer pause.Stop()

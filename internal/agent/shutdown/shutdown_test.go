@@ -51,7 +51,8 @@ func TestAwaitMoves(t *testing.T) {
 				}
 				<-changed
 			}
-			// If awaitMoves is expected to wait, only the deadline can end it.
+			// In the test cases where awaitMoves is expected to keep waiting, only the context's
+			// deadline can make it return.
 			waiting, stop := context.WithCancel(ctx)
 			defer stop()
 			if tt.waits {

@@ -31,7 +31,7 @@ type attachment struct {
 }
 
 // serveNBD exports an attachment over NBD and, on success, takes ownership of the attachment. The
-// hangUp argument sets nbd.Options.HangUp.
+// hangUp argument is passed on as nbd.Options.HangUp.
 func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, stats *metrics.Volume, forget func(), log *slog.Logger) (*attachment, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	server, err := nbd.Serve(ctx, nbd.Options{

@@ -80,7 +80,8 @@ func (f failingFile) Sync() error {
 	return nil
 }
 
-// An I/O error in one replica takes its disk out of use, unless it is the only disk.
+// An I/O error in one replica takes the replica's disk out of use, unless that disk is the server's
+// only disk.
 func TestReplicaErrorFailsDisk(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

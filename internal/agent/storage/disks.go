@@ -101,8 +101,8 @@ func (d *Disks) openOrLose(disk *disks.Disk) {
 	}
 }
 
-// Inspect implements ops.Disks. It refuses a disk that holds a replica that is also on another of
-// this server's disks.
+// Inspect implements ops.Disks. It refuses a disk if any replica on it also exists on another disk
+// of this server.
 func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
 	found, err := d.host.Inspect(ctx, path)
 	for _, r := range found.GetReplicas() {

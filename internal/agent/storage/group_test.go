@@ -137,8 +137,8 @@ func (d *twoDisks) number(disk string, snapshot uint32) uint64 {
 	return binary.LittleEndian.Uint64(data)
 }
 
-// skewedGroup is a deliberately broken snapshot Group whose member volumes do not wait for each
-// other. The last member to become ready is delayed while more writes happen.
+// skewedGroup is a deliberately broken snapshot Group whose volumes do not wait for each other. It
+// delays the snapshot of the last volume to become ready, so that more writes happen in between.
 type skewedGroup struct {
 	mu      sync.Mutex
 	more    *sync.Cond
@@ -172,9 +172,10 @@ func (a *skewedGroup) wrote() {
 	a.more.Broadcast()
 }
 
-// A writer writes each number to the first disk and, once that is acknowledged, to the second, as
-// fast as possible. In a group snapshot, the second disk must hold the same number as the first, or
-// the previous one.
+// A writer writes increasing numbers to two disks as fast as possible. It writes each number to the
+// first disk, waits for the acknowledgement, and then writes the number to the second disk. In a
+// group snapshot, the second disk must hold either the same number as the first disk or the
+// preceding number.
 func TestGroupSnapshotIsConsistent(t *testing.T) {
 	const times = 20
 	wrong := func(group mirror.Group, times uint32, wrote func()) (wrong int) {

@@ -25,9 +25,10 @@ type Replicas struct {
 	volume.Store
 	volume.Layered
 	disks *replica.Disks
-	// leftovers is a directory, on another disk if there is one, with an empty marker file for each
-	// replica that awaits deletion. The file is named VOLUME.REPLICA.DISK, or VOLUME.REPLICA for
-	// the main disk.
+	// leftovers is a directory with an empty marker file for each replica that awaits deletion. The
+	// directory is in the server's data directory, so that it is on a different disk from the
+	// replica whenever possible. A marker file is named VOLUME.REPLICA.DISK, or VOLUME.REPLICA for
+	// a replica on the main disk.
 	leftovers string
 }
 

@@ -47,7 +47,8 @@ func (s *sockets) listen(ctx context.Context, path, machineID string) (net.Liste
 	return ln, nil
 }
 
-// adopt returns the stored socket for path, or nil if there is none or the path no longer exists.
+// adopt returns the socket for path from the supervisor's fd store. It returns nil if the fd store
+// has no such socket or if the path no longer exists.
 func (s *sockets) adopt(path string) (net.Listener, error) {
 	if s.fdStore == nil {
 		return nil, nil

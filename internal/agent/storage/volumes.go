@@ -85,8 +85,8 @@ func (v *Volumes) serve(ctx context.Context, m volume.Attachment, req agentvolum
 	}
 	volumeMetrics := v.metrics.Open(req.VolumeID)
 	disk := diskOf(req.VolumeID, path)
-	// Report I/O errors to the guest if the store does not mask them. Retrying would not help a
-	// local volume, whose only transient failure is a full disk.
+	// Report I/O errors to the guest, unless the volume's store hides them. For a local volume, a
+	// retry would not help, because the only transient failure is a full disk.
 	disk.ReportErrors = !driver.ForStore(req.Store).MasksErrors
 	a, err := serveNBD(m, disk, disk.ReportErrors || req.ForInstance, ln, volumeMetrics, v.cleanupFunc(ctx, path, volumeMetrics), v.log)
 	if err != nil {

@@ -56,8 +56,8 @@ func TestConnectionClosesWithContext(t *testing.T) {
 	}
 }
 
-// receiver returns the transport of server b, the destination of machine m's migration from server
-// a. Its catalog view is empty until follow is called.
+// receiver returns the transport of server b. Machine m is migrating from server a to server b. The
+// catalog view of server b stays empty until the test calls the returned follow function.
 func receiver(t *testing.T) (c *Transport, follow func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -134,7 +134,8 @@ func TestAcceptMigration(t *testing.T) {
 	}
 }
 
-// A compromised QEMU must not redirect the migration stream to another socket of the host.
+// A compromised QEMU must not be able to redirect the migration stream to another socket on the
+// host.
 func TestIncomingSocketIsNotFollowed(t *testing.T) {
 	c, follow := receiver(t)
 	follow()

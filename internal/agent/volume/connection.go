@@ -102,8 +102,8 @@ func (rc *Reconciler) connectedElsewhere(volumeID string) bool {
 	return at.GetConnected() && at.GetServerId() != rc.ServerID
 }
 
-// connected checks whether the volume has been attached for a connection. The returned channel is
-// closed when the attachment is ready.
+// connected checks whether the volume has been attached for a client's Connection. The returned
+// channel is closed when the attachment is ready.
 func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error) {
 	st := rc.View.State()
 	v, local := st.Volumes.Get(c.id), rc.volume(c.id)
@@ -114,9 +114,9 @@ func (rc *Reconciler) connected(c *Connection) (ready <-chan struct{}, err error
 		return nil, fmt.Errorf("volume %s is used by machine %s: stop the machine first",
 			v.GetMeta().GetName(), machinesOf(st, c.id)[0].GetMeta().GetName())
 	case local.why != "" && !rc.jobs.Running("volume/"+c.id):
-		// The error of the previous attach is returned only if no retry is running. Otherwise every
-		// Connect call would fail at once with that error, and the retry would be canceled because
-		// no connection would be waiting for it.
+		// Return the error of the previous attach only if no retry is running. Otherwise every
+		// Connect call would fail at once with the old error. No connection would then be waiting
+		// for the retry, so the retry would be canceled.
 		return nil, errors.New(local.why)
 	case local.attachment == nil || local.detaching || !v.GetAttachment().GetConnected():
 		return nil, nil

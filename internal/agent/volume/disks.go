@@ -63,7 +63,8 @@ func (p *Pass) DiskState(volumeID, machineID string) DiskState {
 	return DiskState{Held: true}
 }
 
-// Serves reports whether a volume is attached for a machine, has become ready, and is not ending.
+// Serves reports whether a volume is attached for a machine, and whether that attachment is ready
+// and is not ending.
 func (p *Pass) Serves(volumeID, machineID string) bool {
 	v := p.rc.volumes[volumeID]
 	return v != nil && v.attachment != nil && v.attached.use == forMachine && v.attached.machineID == machineID &&

@@ -15,29 +15,33 @@ type Driver interface {
 	// returns once the epoch is acquired; the attachment serves requests once Ready is closed. ctx
 	// bounds only the acquisition.
 	Attach(ctx context.Context, req AttachRequest) (Attachment, error)
-	// JoinSnapshot joins a group snapshot of volumes attached on this server. The caller counts as
-	// a member, so the group's group_size must be one more than the number of volumes. JoinSnapshot
-	// calls the stop callback once all volumes are ready and before I/O is paused on any of them.
-	// It returns once I/O is paused on all of them. No later write is included in any of the
-	// snapshots.
+	// JoinSnapshot makes the caller a participant in a group snapshot of volumes that are attached
+	// on this server. The snapshots' group_size counts the caller too, so it must be one more than
+	// the number of volumes.
+	//
+	// JoinSnapshot calls the stop callback once all volumes are ready, before I/O is paused on any
+	// of them. It returns once I/O is paused on all of them. No later write is included in any of
+	// the snapshots.
 	JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
 	// StandBy serves a volume's socket without attaching the volume, for a machine that is
-	// migrating to this server. Requests block until the result is passed to Attach as
-	// AttachRequest.Standby. Detach ends the standby, and must be called only when no requests are
-	// waiting.
+	// migrating to this server. Requests on the socket block until the returned Attachment is
+	// passed to Attach as AttachRequest.Standby. Calling Detach on that Attachment ends the
+	// standby, and is allowed only when no requests are waiting.
 	StandBy(ctx context.Context, volumeID, machineID string, size int64) (Attachment, error)
 }
 
-// AttachRequest describes the volume to attach. If the store returns volume.ErrDeposed, Attach
-// returns ErrStale. If a running guest could see its disk revert to an earlier state, Attach fails
-// with ErrGuestRestartRequired, or the attachment later ends with that error.
+// AttachRequest describes the volume to attach. If the volume's store returns volume.ErrDeposed,
+// Attach returns ErrStale.
+//
+// A running guest must never see its disk revert to an earlier state. If that could happen, either
+// Attach fails with ErrGuestRestartRequired, or the attachment later ends with that error.
 type AttachRequest struct {
 	device.AttachRequest
 	// ForInstance marks an attachment for an app instance, whose NBD client is the host's kernel.
 	// The kernel resends requests that get no reply, but treats an error reply as a disk error.
 	ForInstance bool
-	// Standby, if set, is a result of StandBy whose clients are taken over by the new attachment.
-	// The standby is left unchanged if Attach fails.
+	// Standby, if set, is an attachment that StandBy returned. The new attachment takes over the
+	// standby's clients. The standby is left unchanged if Attach fails.
 	Standby Attachment
 }
 
@@ -63,6 +67,7 @@ type Attachment interface {
 	Status() *argonv1.VolumeStatus
 }
 
-// ErrGuestRestartRequired ends or refuses an attachment when writes that were acknowledged to the
-// running guest, but never flushed, may be lost. The guest must restart, as after a power failure.
+// ErrGuestRestartRequired means that a running guest may have lost writes that were acknowledged
+// but never flushed. Attach can fail with this error, and an existing attachment can end with it.
+// The guest must restart, as after a power failure.
 var ErrGuestRestartRequired = errors.New("unflushed writes may be lost; the guest must restart")

@@ -40,8 +40,8 @@ type demand struct {
 
 // volumeSeen is the observed state of a volume on this server.
 type volumeSeen struct {
-	// attached is the purpose for which the volume is attached on this server. If it is not
-	// attached, the use field holds the constant named unused.
+	// attached is the purpose for which the volume is attached on this server. If the volume is not
+	// attached, attached.use equals the constant "unused".
 	attached demand
 	// The ready field is true once the attachment has served requests. The ended field is true once
 	// the attachment is over.
@@ -72,8 +72,9 @@ const (
 	stepRequestRelease
 	// standBy creates the volume's socket for an incoming machine.
 	standBy
-	// stepClearAttachment removes a previous daemon's attachment from the record of a volume that
-	// is being removed. No other server would clear it.
+	// stepClearAttachment clears a stale attachment from the record of a volume that is being
+	// removed. A previous daemon on this server left the attachment behind, and no other server
+	// would clear it.
 	stepClearAttachment
 )
 
@@ -156,17 +157,19 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 	return stepNone, ""
 }
 
-// adoptsStandby reports whether a migrating machine has arrived on this server. Its new attachment
-// then takes over the standby, which is the socket that was prepared for the migration.
+// adoptsStandby reports whether a new attachment should take over the volume's standby, which is
+// the socket that was prepared for an incoming migration. This is the case once the migrating
+// machine has arrived on this server.
 func adoptsStandby(have, want demand) bool {
 	return have.use == forArrival && want.use == forMachine && have.machineID == want.machineID
 }
 
 // attachBlockedReason returns why a volume cannot be attached on this server now, or "" if it can.
+//
 // A detached volume can be attached. An attached volume can be taken over from a crashed daemon on
-// this server, from a lost server, or from a server whose machine has been reassigned here. It
-// cannot be taken from a live server that is using it, unless that server has failed to release it
-// within releaseTimeout.
+// this server, from a lost server, or from a server whose machine has been reassigned here. A
+// volume cannot be taken from a live server that is using it. The exception is a server that has
+// failed to release the volume within releaseTimeout.
 func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, want demand, overdue bool) string {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
@@ -201,20 +204,22 @@ func isPreemptible(st *catalog.State, v *argonv1.Volume) bool {
 	return record.ForMaintenance(a) && placement.Alive(st, a.GetServerId())
 }
 
-// shouldMaintain reports whether this server should attach an unused volume for background work:
-// either the volume was not detached cleanly, or it needs a primary for a task such as a resync or
-// scrub. Only one server does this work: the server that has the volume attached, or else the
-// server that the volume's store chooses. Such an attachment is kept at least until it is ready,
-// because detaching earlier would discard its progress.
+// shouldMaintain reports whether this server should attach an unused volume for background work. A
+// volume needs such work if it was not detached cleanly, or if it needs a primary for a task such
+// as a resync or scrub.
+//
+// Only one server does this work. If a server already has the volume attached, that server does it.
+// Otherwise the volume's store chooses the server. The attachment is kept at least until it is
+// ready, because detaching earlier would discard its progress.
 func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
 	if v.GetRemoving() || inUse(st, v) || seen.yielded {
 		return false
 	}
 	a := v.GetAttachment()
 	if seen.attached.use == unused && a.GetServerId() == serverID && placement.Alive(st, serverID) {
-		// The attachment in the record is left over from a crashed daemon or a canceled attach on
-		// this server. The only way to clear it is to attach and then detach, so attach even if
-		// another server has requested the volume.
+		// The attachment in the volume's record is left over from a crashed daemon or a canceled
+		// attach on this server. The only way to clear it is to attach the volume and then detach
+		// it. Attach even if another server has requested the volume.
 		return true
 	}
 	if by := a.GetRequestedBy(); by != "" && by != serverID && placement.Alive(st, by) {
@@ -231,10 +236,12 @@ func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen 
 }
 
 // waitsAfterRestore reports whether an idle volume must stay detached after a catalog restore,
-// although it was not detached cleanly. The first replica to become reachable may be stale, and
-// attaching would make that replica the resync source before the operator can promote another.
-// There is an exception for a volume with a surplus replica or a replica on a removed server,
-// because such a replica can leave the in-sync set only while the volume is attached.
+// although it was not detached cleanly. The first replica to become reachable may be stale.
+// Attaching the volume would make that replica the resync source before the operator can promote
+// another replica.
+//
+// A volume does not wait if it has a surplus replica or a replica on a removed server. Such a
+// replica can leave the in-sync set only while the volume is attached.
 func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
 	removed := func(r *argonv1.Replica) bool { return !st.Servers.Has(r.GetServerId()) }
 	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), removed)

@@ -30,8 +30,8 @@ type volume struct {
 	detaching bool
 	// The why field holds the reason that the volume is not attached although it should be.
 	why string
-	// needsGuestRestart is true if reattaching was refused because the running guest must exit
-	// first.
+	// needsGuestRestart is true if an attempt to reattach the volume was refused with
+	// ErrGuestRestartRequired. The running guest must exit before the volume can be attached again.
 	needsGuestRestart bool
 	connections       int
 	// unclean is the error from the last detach. It is reset when the volume is attached again.
@@ -63,9 +63,10 @@ func (v *volume) observe(now time.Time) volumeSeen {
 	return s
 }
 
-// releaseTimeout is how long a machine waits for a confined server to detach a volume that it has
-// attached only for background work, such as a resync or scrub. After that, the machine's server
-// takes the volume over. A takeover is safe at any time, but costs a resync.
+// releaseTimeout is how long a machine waits for a confined server to detach a volume. It applies
+// when the confined server has the volume attached only for background work, such as a resync or
+// scrub. After the timeout, the machine's server takes the volume over. A takeover is safe at any
+// time, but costs a resync.
 const releaseTimeout = 30 * time.Second
 
 // releaseOverdue tracks how long a machine on this server has been waiting for a confined server to
@@ -167,8 +168,8 @@ func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Gu
 	p.plan.Add(key, j)
 }
 
-// clearAttachment removes a stale attachment from the record of a volume that is being removed.
-// Because of the removal, no new attachment can follow.
+// clearAttachment clears a stale attachment from the record of a volume that is being removed. Such
+// a volume cannot be attached again.
 func (rc *Reconciler) clearAttachment(ctx context.Context, id string, epoch uint64) error {
 	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		if !v.GetRemoving() || v.GetEpoch() != epoch || v.GetAttachment().GetServerId() != rc.ServerID {
@@ -210,9 +211,9 @@ func (rc *Reconciler) standBy(ctx context.Context, id string, size int64, want d
 	return nil
 }
 
-// detach ends an attachment cleanly. If that takes too long because replicas do not respond, the
-// volume is not marked clean and the next primary reconciles the replicas. If a client has
-// connected since the detach was planned, detach does nothing and the next pass decides again.
+// detach ends an attachment cleanly. This can time out if replicas do not respond. The volume is
+// then not marked clean, and the next primary reconciles the replicas. If a client has connected
+// since the detach was planned, detach does nothing, and the next reconcile pass decides again.
 func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, users int) error {
 	rc.mu.Lock()
 	again := local.connections > users
@@ -303,7 +304,8 @@ func (p *Pass) Watch(ctx context.Context) {
 	}
 }
 
-// reportVolume writes the primary's view of the volume to the catalog if it has changed.
+// reportVolume writes the volume's status to the catalog if the status has changed. This server is
+// the volume's primary.
 func (p *Pass) reportVolume(id string, local *volume) {
 	rc := p.rc
 	now := local.attachment.Status()

@@ -13,10 +13,11 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// accounts resolves any name to a NATS account. Accounts isolate their messages from each other. An
-// account's key, by which nats-server identifies it, is derived from its name, so servers agree on
-// accounts without coordination. nats-server also requires account claims to be signed by a trusted
-// operator, which is this process.
+// accounts is a nats-server account resolver that resolves any name to a NATS account. Accounts
+// isolate their messages from each other. nats-server identifies an account by a public key. That
+// key is derived from the account's name, so servers agree on accounts without coordination.
+// nats-server also requires account claims to be signed by a trusted NATS operator. This process
+// acts as that operator.
 type accounts struct {
 	signer nkeys.KeyPair
 	// trusted is the signer's public key.
@@ -52,8 +53,9 @@ func keyOf(account string) (string, error) {
 	return key.PublicKey()
 }
 
-// password derives the password of one account. It is valid for no other account, so a client
-// that manages to change its user name, for example with a second CONNECT, is disconnected.
+// password derives the password of one account. The password is valid for no other account. A
+// client is therefore disconnected if it manages to change its user name, for example with a second
+// CONNECT.
 func password(secret, accountKey string) string {
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write([]byte(accountKey))

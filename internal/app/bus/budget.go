@@ -19,18 +19,20 @@ const (
 	measureInterval = 250 * time.Millisecond
 	// idOverhead is the memory that JetStream needs for a message ID, apart from its text.
 	idOverhead = 128
-	// idBatches is the number of steps in which the IDs of one duplicate window expire.
+	// idBatches is the number of batches into which the message IDs of one JetStream duplicate
+	// window are divided. The IDs in a batch expire together.
 	idBatches = 16
 )
 
-// budget limits what the stored messages of one account use: disk space, the subject index, and
-// message IDs. It is safe for concurrent use.
+// budget limits the resources that one NATS account's stored messages use: disk space, the subject
+// index, and message IDs. It is safe for concurrent use.
 type budget struct {
 	bus       *bus
 	name, key string
 
 	mu sync.Mutex
-	// streams and exceeded are the result of the last measurement. exceeded is nil within the quota.
+	// The "streams" and "exceeded" fields hold the result of the last usage measurement. The
+	// "exceeded" field is nil while the account is within its quota.
 	streams  []server.StreamDetail
 	exceeded error
 	// ids holds the message IDs in the duplicate window of each stream, oldest first. idBytes is
@@ -39,7 +41,8 @@ type budget struct {
 	idBytes int
 }
 
-// idBatch records the memory used by the message IDs that a stream received between first and last.
+// idBatch records the memory used by the message IDs that a JetStream stream received during one
+// period. The "first" and "last" fields are the start and end of that period.
 type idBatch struct {
 	first, last time.Time
 	bytes       int
@@ -72,9 +75,9 @@ func (a *budget) measure(now time.Time) {
 	if a.exceeded == nil {
 		a.bus.Log.Warn("app exceeded its quota; rejecting messages", "account", a.name, "reason", exceeded)
 	}
-	// Writes by stream mirrors and sources do not pass through the account's gate, the relay that
-	// enforces its limits, so only JetStream's storage limit can stop them. That limit is set at
-	// every measurement, because reloading the server options resets it.
+	// An account's limits are normally enforced by a proxy, called its gate. Writes by stream
+	// mirrors and sources bypass the gate, so only JetStream's storage limit can stop them. Set
+	// that limit at every measurement, because reloading the server options resets it.
 	if err := a.allowWrites(exceeded == nil); err != nil {
 		a.bus.Log.Warn("failed to change the storage limit of an app", "account", a.name, "err", err)
 		if exceeded == nil {

@@ -111,8 +111,9 @@ func Run(ctx context.Context, o Options) error {
 	return nil
 }
 
-// guard validates requests that define streams and consumers until ctx is done, reconnecting to the
-// nats-server as needed. While the guard is disconnected, no definition is accepted.
+// guard validates the requests that define JetStream streams and consumers. It runs until ctx is
+// done, and reconnects to the nats-server as needed. While it is disconnected, all such requests
+// fail.
 func (b *bus) guard(ctx context.Context, ready func()) {
 	g := &guard{nats: b.nats, quota: b.quota, inFlight: map[string]forwarded{}}
 	for ctx.Err() == nil {
@@ -197,8 +198,8 @@ func usableSpace(dir string) (int64, error) {
 	return int64(disk.Blocks) * disk.Bsize / 10 * 9, nil
 }
 
-// followAccounts keeps the bus connected to the mesh for the current set of accounts, until ctx is
-// done.
+// followAccounts keeps every current NATS account connected to the mesh, which is the network of
+// nats-servers on the cluster's servers. It runs until ctx is done.
 func (b *bus) followAccounts(ctx context.Context) {
 	for {
 		err := b.receiveAccounts(ctx)
@@ -229,7 +230,8 @@ func (b *bus) receiveAccounts(ctx context.Context) error {
 	}
 }
 
-// link connects exactly the given accounts to the mesh. The list must not contain duplicates.
+// link connects the given accounts to the mesh of nats-servers, and disconnects all other accounts.
+// The list must not contain duplicates.
 func (b *bus) link(accounts []string) error {
 	var links []*server.RemoteLeafOpts
 	for _, account := range accounts {

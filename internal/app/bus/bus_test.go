@@ -27,7 +27,8 @@ func staticAccounts(accounts ...string) chan []string {
 	return all
 }
 
-// startBus runs a bus attached to mesh until the returned function is called.
+// startBus runs a bus that is connected to the given Mesh, a server's NATS node. The bus runs until
+// the returned function is called.
 func startBus(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -134,8 +135,9 @@ func TestStreams(t *testing.T) {
 	}
 }
 
-// TestBuses checks that a client without a domain stores its keys and objects on the default bus,
-// that it reaches another bus by name, and that the storage quota is enforced.
+// TestBuses checks three things. A client that names no JetStream domain stores its keys and
+// objects on the default bus. A client can reach another bus by naming it. The storage quota is
+// enforced.
 func TestBuses(t *testing.T) {
 	all := meshes(t, 2)
 	startBus(t, all[0], bus.DefaultName, t.TempDir(), staticAccounts("p"))

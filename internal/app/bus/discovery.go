@@ -18,9 +18,10 @@ const (
 	deregisterTimeout = time.Second
 )
 
-// register publishes this server's mesh address and returns the addresses of the other servers,
-// which the nats-server dials until they answer. For any pair of servers, whichever registers
-// second sees the first, so the mesh is complete without an etcd watch.
+// register publishes the address of this server's nats-server in etcd, and returns the addresses
+// that the other servers have published. The nats-server dials those addresses until they answer.
+// No etcd watch is needed to connect every pair of servers, because the server that registers
+// second always sees the first.
 func (m *Mesh) register(ctx context.Context, etcd *clientv3.Client) ([]*url.URL, error) {
 	own, at := serversPrefix+m.ServerID, net.JoinHostPort(m.Address, strconv.Itoa(Port))
 	if _, err := etcd.Put(ctx, own, at); err != nil {
@@ -39,8 +40,8 @@ func (m *Mesh) register(ctx context.Context, etcd *clientv3.Client) ([]*url.URL,
 	return others, nil
 }
 
-// deregister removes this server's mesh address. A failure is harmless: servers that start later
-// merely dial a stale address.
+// deregister removes the address of this server's nats-server from etcd. A failure is harmless:
+// servers that start later merely dial a stale address.
 func (m *Mesh) deregister(etcd *clientv3.Client) {
 	ctx, cancel := context.WithTimeout(context.Background(), deregisterTimeout)
 	defer cancel()

@@ -15,7 +15,8 @@ func (o *Options) SetQuota(subjects, idBytes int, storageBytes uint64) {
 	}
 }
 
-// SendServer sends the bus's nats-server to a channel once it runs.
+// SendServer makes the bus send its *server.Server to the given channel once that nats-server is
+// running.
 func (o *Options) SendServer(to chan<- *server.Server) {
 	o.adjust = func(b *bus) { to <- b.nats }
 }

@@ -27,31 +27,33 @@ const (
 	// maxQueuedBytes limits the input that JetStream has received and not yet processed.
 	maxQueuedBytes = 16 << 20
 	// minMessageCost is the minimum number of bytes that one message counts toward maxQueuedBytes.
-	// It bounds the number of queued writes, and so the number that an account's relay (gate) must
-	// wait for.
+	// This minimum bounds the number of queued writes. The bound matters because the account's
+	// proxy (see gate) must wait for those writes to finish.
 	minMessageCost = 8 << 10
 	// maxBatchBytes limits the response to a batched direct get.
 	maxBatchBytes = 32 << 20
 	// maxInputBacklog limits the input that a server buffers for a bus while the bus is not reading
 	// from the connection.
 	maxInputBacklog = 128 << 20
-	// maxOutputBacklog limits the bus's output that the mesh has not yet read. It is larger than
-	// JetStream's flow control window of 32 MiB.
+	// maxOutputBacklog limits the bytes that a bus has sent and that the server's nats-server has
+	// not read yet. It is larger than JetStream's flow control window of 32 MiB.
 	maxOutputBacklog = 48 << 20
-	// outputCheckBytes is how much output a gate relays between checks of JetStream's delivery
-	// queues.
+	// outputCheckBytes is the number of output bytes that an account's proxy (see gate) forwards
+	// between two checks of JetStream's delivery queues.
 	outputCheckBytes = 2 << 20
 )
 
 var drainPauses = backoff.Exponential{Initial: 200 * time.Microsecond, Max: 20 * time.Millisecond}
 
-// gate relays the leaf node connection of one account inside the bus's process, and applies that
-// account's limits to the input. All traffic of the account passes through this connection.
+// gate is a proxy for the NATS leaf node connection of one account. It runs inside the bus's
+// process and applies the account's limits to incoming messages. All traffic of the account passes
+// through this connection.
 type gate struct {
 	bus     *bus
 	account *budget
-	// local is the connection to the bus's nats-server, and remote is the connection to the mesh.
-	// Each write is a whole frame.
+	// local is the connection to the bus's own nats-server. remote is the connection to the
+	// nats-server of the server that hosts the bus. Each write to either connection is a whole
+	// frame.
 	local, remote net.Conn
 	// queued is the number of bytes counted toward maxQueuedBytes since JetStream's queues were
 	// last empty.
@@ -63,7 +65,8 @@ type gate struct {
 	ponged chan struct{}
 }
 
-// serveGates runs a gate for each connection of the bus's nats-server until ctx ends.
+// serveGates accepts the leaf node connections of the bus's nats-server until ctx ends. For each
+// connection it runs a gate, which is a proxy that enforces the account's limits.
 func (b *bus) serveGates(ctx context.Context) {
 	var gates sync.WaitGroup
 	defer gates.Wait()
@@ -138,8 +141,9 @@ func (g *gate) copyOutput(output *bufio.Reader) error {
 			return err
 		}
 		if frames, size = frames+1, size+len(f.raw); size >= outputCheckBytes {
-			// JetStream consumers keep queuing deliveries when the link is slow. Closing the link
-			// removes their subscribers, which stops them.
+			// JetStream consumers keep queuing deliveries when the leaf node connection is slow.
+			// Closing the connection removes the consumers' subscribers, and a consumer without
+			// subscribers stops delivering.
 			if queuedOutput(g.bus.nats, g.account.key)*(size/frames) > g.bus.quota.outputBytes {
 				return errBacklogFull
 			}
@@ -217,8 +221,8 @@ func (g *gate) admit(f frame) (cost int, err error) {
 }
 
 // directGetCost returns the number of bytes that a JetStream direct get request counts toward
-// maxQueuedBytes. JetStream loads a whole batch into memory, so the cost of a batched request
-// ensures that it is processed alone.
+// maxQueuedBytes. JetStream loads a whole batch into memory. A batched request therefore gets a
+// cost so high that no other request is processed at the same time.
 func directGetCost(body []byte) (int, error) {
 	var request server.JSApiMsgGetRequest
 	_ = json.Unmarshal(body, &request) // JetStream reports an invalid request
@@ -256,7 +260,8 @@ func (g *gate) drain(ctx context.Context) error {
 	return g.flush(ctx)
 }
 
-// flush waits until the bus's nats-server has read all input, and its earlier output is relayed.
+// flush waits until the bus's nats-server has read all input, and until the output that the
+// nats-server sent before then has been relayed.
 func (g *gate) flush(ctx context.Context) error {
 	g.pings++
 	if _, err := g.local.Write([]byte("PING\r\n")); err != nil {

@@ -28,15 +28,16 @@ const (
 )
 
 const (
-	// maxInFlight limits one account's unanswered requests to define a stream or consumer.
+	// maxInFlight is the maximum number of stream or consumer definition requests that one account
+	// may have waiting for a response.
 	maxInFlight = 512
 	// responseTimeout is the time after which an unanswered request is forgotten.
 	responseTimeout = time.Minute
 )
 
-// divertDefinitions adds subject mappings that send requests to define streams and consumers to the
-// guard, which validates them. Mapping them in the system account is enough, because every API
-// request passes through that account, including the requests of mirrors and sources.
+// divertDefinitions adds subject mappings that redirect stream and consumer definition requests to
+// a validator (see guard). Only the system account needs the mappings, because every JetStream API
+// request passes through that account. This includes the requests of stream mirrors and sources.
 func divertDefinitions(system *jwt.AccountClaims) {
 	for _, api := range []string{"STREAM.CREATE.>", "STREAM.UPDATE.>", "STREAM.RESTORE.>", "CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>"} {
 		system.AddMapping(jwt.Subject(apiPrefix+api), jwt.WeightedMapping{Subject: jwt.Subject(uncheckedPrefix + api)})
@@ -56,7 +57,7 @@ func (a guardAuth) Check(c server.ClientAuthentication) bool {
 
 // guard checks stream and consumer definitions before JetStream sees them. It does not use a NATS
 // client library, because it must forward headers unchanged. The headers name the account, and a
-// library's parser could interpret them differently from the nats-server's.
+// library might parse them differently than the nats-server does.
 type guard struct {
 	nats  *server.Server
 	quota quota
@@ -194,7 +195,8 @@ func (g *guard) admit(api string, m message) (forwarded, error) {
 	return forwarded{d, account, m.reply, now}, g.quota.check(g.nats, account, d, others)
 }
 
-// requester returns the account from the header that the nats-server adds to each API request.
+// requester returns the account that sent a JetStream API request. It reads the account from a
+// header that the nats-server adds to each such request.
 func requester(header []byte) (string, error) {
 	_, value, _ := bytes.Cut(header, []byte(server.ClientInfoHdr+":"))
 	value, _, _ = bytes.Cut(value, []byte("\r\n"))

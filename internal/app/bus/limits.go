@@ -20,7 +20,8 @@ const (
 	// maxSubjectTokens limits the number of tokens in a subscription's subject, because the
 	// nats-server allocates a tree node for each token.
 	maxSubjectTokens = 32
-	// maxPendingBytes is the unread data at which a connection is closed as a slow consumer.
+	// maxPendingBytes is the amount of unread data that a connection may accumulate before it is
+	// closed as a slow consumer.
 	maxPendingBytes = 8 << 20
 	// recountBytes is the number of bytes that a container may send before its subscriptions are
 	// counted again.
@@ -36,7 +37,8 @@ var (
 type usage struct {
 	// connections is guarded by usageTable.mu.
 	connections int
-	// clients is the set of the nats-server's IDs for the connections.
+	// clients holds the client IDs that the nats-server has assigned to the container's
+	// connections.
 	clients sync.Map
 	// uncounted is the number of bytes received since subscriptions were last counted.
 	uncounted atomic.Int64
@@ -87,10 +89,12 @@ func (u *usage) subscriptions(s *server.Server) (n int, err error) {
 	return n, nil
 }
 
-// meteredConn is a container's connection. Reads fail once the container has too many
-// subscriptions. The nats-server's own subscription limit cannot be used for this: it is per
-// connection, and it would also apply to the leaf connection of a bus, which subscribes on behalf
-// of a whole account.
+// meteredConn is a container's NATS connection. Reads fail once the container has too many
+// subscriptions.
+//
+// The nats-server's own subscription limit is unsuitable for two reasons. It applies per connection
+// and not per container. It would also restrict the leaf node connection of a bus, which subscribes
+// on behalf of a whole account.
 type meteredConn struct {
 	io.ReadWriteCloser
 	usage *usage
@@ -107,7 +111,8 @@ func (c meteredConn) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	if count > MaxSubscriptions {
-		// The uncounted counter is not reset, so the next read counts the subscriptions again.
+		// Leave the byte counter, u.uncounted, as it is, so that the next read counts the
+		// subscriptions again.
 		return 0, errTooManySubscriptions
 	}
 	c.usage.uncounted.Store(0)

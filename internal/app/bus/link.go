@@ -32,7 +32,8 @@ const (
 // because that traffic never leaves the host.
 var uncompressed = server.CompressionOpts{Mode: server.CompressionOff}
 
-// routeToDefaultBus maps JetStream requests that name no domain to the default bus.
+// routeToDefaultBus adds subject mappings so that a JetStream request goes to the default bus
+// unless the request names a JetStream domain.
 func routeToDefaultBus(c *jwt.AccountClaims) {
 	api := "$JS." + DefaultName + ".API."
 	for from, to := range map[jwt.Subject]string{"$JS.API.>": ">", "$KV.>": "$KV.>", "$OBJ.>": "$OBJ.>"} {
@@ -40,8 +41,8 @@ func routeToDefaultBus(c *jwt.AccountClaims) {
 	}
 }
 
-// ServeLinks connects a bus to the mesh, in any account that the bus requests, until ctx is done.
-// It closes the listener.
+// ServeLinks accepts a bus's leaf node connections and relays them to this server's nats-server,
+// until ctx is done. The bus may connect as any NATS account. ServeLinks closes the listener.
 func (m *Mesh) ServeLinks(ctx context.Context, ln net.Listener) error {
 	return m.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
 		_, leafs, err := m.start(ctx)

@@ -50,7 +50,8 @@ type MeshOptions struct {
 	// AllowPeer is called for a peer that TLS has authenticated, and returns an error if the peer
 	// is not allowed to have a NATS route to this server. AllowPeer is optional.
 	AllowPeer func(tls.ConnectionState) error
-	// Pending limits unauthenticated connections to Port. If it is nil, the Mesh has a limit of its own.
+	// Pending limits the number of unauthenticated connections to Port. If it is nil, the Mesh
+	// creates its own limiter.
 	Pending *peerlimit.Pending
 	// Confined reports whether this server must tunnel its clients' connections to a voter instead
 	// of having NATS routes to other servers. If it is nil, the server never tunnels.
@@ -63,15 +64,15 @@ type MeshOptions struct {
 	Log     *slog.Logger
 }
 
-// Mesh is this server's node in the NATS mesh. It starts on first use and is safe for concurrent
-// use.
+// Mesh is this server's node in the NATS mesh, the network of nats-servers that run on the
+// cluster's servers. It starts on first use and is safe for concurrent use.
 type Mesh struct {
 	MeshOptions
 	// secret is the key from which the password of each account is derived.
 	secret string
 	usage  usageTable
 	peers  routePeers
-	// warned is the Unix time at which the unavailable method last logged a warning.
+	// warned is the Unix time at which Mesh.unavailable last logged a warning.
 	warned atomic.Int64
 
 	mu   sync.Mutex

@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// meshes returns the meshes of n servers in one cluster.
+// meshes returns one Mesh, a server's NATS node, for each of n servers in one cluster.
 func meshes(t *testing.T, n int) []*bus.Mesh {
 	t.Helper()
 	etcd := catalogtest.Start(t)

@@ -16,7 +16,7 @@ import (
 // ready.
 type routePeers struct {
 	mu sync.Mutex
-	// byPin is keyed as server.PinnedCertSet is: by the SHA-256 of the public key.
+	// byPin is keyed by the SHA-256 of a peer's public key, like server.PinnedCertSet.
 	byPin map[string]tls.ConnectionState
 }
 
@@ -49,7 +49,8 @@ func (p *routePeers) prune(allow func(tls.ConnectionState) error) server.PinnedC
 	return remaining
 }
 
-// routeTLS returns the configuration for both ends of routes, with AllowPeer applied.
+// routeTLS returns the TLS configuration for both ends of a NATS route between servers. The
+// configuration checks each peer with MeshOptions.AllowPeer.
 func (m *Mesh) routeTLS() *tls.Config {
 	config := m.TLS()
 	if config == nil || m.AllowPeer == nil {
@@ -88,8 +89,9 @@ func (m *Mesh) Revalidate() error {
 	if remaining == nil {
 		return nil
 	}
-	// The nats-server has no call that closes a route, but it closes the routes that a new set of
-	// pinned certificates excludes. The pins are removed again so that new servers can connect.
+	// The nats-server has no API to close a route. It does close the routes that a new set of
+	// pinned certificates excludes, so pin the certificates of the allowed peers. Remove the pins
+	// afterwards, so that new servers can connect.
 	pinned := m.options.Clone()
 	pinned.Cluster.TLSPinnedCerts = remaining
 	if err := errors.Join(m.nats.ReloadOptions(pinned), m.nats.ReloadOptions(m.options.Clone())); err != nil {

@@ -14,8 +14,9 @@ import (
 
 // Limits on the streams and consumers of one account, which a bus keeps in memory.
 const (
-	// streamsPerUnit and consumersPerUnit are the numbers of streams and consumers that an account
-	// may create for each memoryUnit of the bus's Go memory limit. A bus with 256 MiB has one unit.
+	// streamsPerUnit and consumersPerUnit limit the streams and consumers that an account may
+	// create. Both limits scale with the bus's Go memory limit, and apply per memoryUnit. A bus
+	// with 256 MiB has one memoryUnit.
 	streamsPerUnit, consumersPerUnit = 64, 256
 	memoryUnit                       = 200 << 20
 	// subjectsPerUnit and idBytesPerUnit limit the memory that stored messages use; see budget.
@@ -42,7 +43,7 @@ type quota struct {
 	storageBytes                                       uint64
 }
 
-// quotaFor returns the quota on a bus with the given Go memory limit.
+// quotaFor returns the per-account quota for a bus that has the given Go memory limit.
 func quotaFor(memory, storageBytes int64) quota {
 	units := 1
 	if memory != math.MaxInt64 { // MaxInt64 means that no limit is set
@@ -55,7 +56,8 @@ func quotaFor(memory, storageBytes int64) quota {
 type definition struct {
 	stream     string
 	isConsumer bool
-	// consumer is empty if the nats-server may choose the name.
+	// consumer is the consumer's name. It is empty if the request leaves the choice of name to the
+	// nats-server.
 	consumer string
 }
 
@@ -142,9 +144,11 @@ func checkTokens(subjects []string) error {
 	return nil
 }
 
-// check returns an error if d would exceed the account's quota. inFlight holds the account's
-// unanswered requests. The nats-server's own limits cannot be used for this, because its consumer
-// limit is per stream and exempts consumers that a client marks as direct.
+// check returns an error if creating the stream or consumer d would exceed the account's quota.
+// inFlight holds the account's unanswered requests.
+//
+// The nats-server's own consumer limit is unsuitable for two reasons. It applies per stream and not
+// per account. It also exempts consumers that a client marks as direct.
 func (q quota) check(s *server.Server, accountKey string, d definition, inFlight []definition) error {
 	account, err := s.LookupAccount(accountKey)
 	if err != nil {

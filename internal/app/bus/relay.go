@@ -71,9 +71,10 @@ func rewriteConnect(line []byte, rewrite func(connectOptions)) ([]byte, error) {
 	return fmt.Appendf(nil, "CONNECT %s\r\n", text), nil
 }
 
-// asClient returns a function that rewrites a container's CONNECT options to authenticate it as one
-// account. The function keeps only the options that are known to be harmless. Overwriting "user"
-// would not be enough, because encoding/json also accepts other spellings of that key.
+// asClient returns a function that rewrites a container's CONNECT options, so that the container is
+// authenticated as the given account. The function keeps only the options that are known to be
+// harmless. Overwriting "user" would not be enough, because encoding/json also accepts other
+// spellings of that key.
 func (m *Mesh) asClient(accountKey string) func(connectOptions) {
 	harmless := []string{"verbose", "pedantic", "echo", "name", "lang", "version", "protocol", "headers", "no_responders"}
 	return func(o connectOptions) {

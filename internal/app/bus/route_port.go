@@ -19,7 +19,8 @@ import (
 type routePort struct {
 	// plaintext is set if routes do not use TLS.
 	plaintext bool
-	// relayed maps the source address that the nats-server sees to its *routeConn.
+	// relayed holds the *routeConn of each relayed connection. The key is the connection's source
+	// address as the nats-server sees it.
 	relayed sync.Map
 }
 
@@ -53,8 +54,8 @@ func (p *routePort) observe(config *tls.Config) *tls.Config {
 	return observed
 }
 
-// configFor returns a copy of the configuration that crypto/tls would use for a client. That
-// configuration has the current CAs.
+// configFor returns a copy of the TLS configuration that crypto/tls would select for a client. The
+// selected configuration has the current CAs.
 func configFor(config *tls.Config, hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if config.GetConfigForClient == nil {
 		return config.Clone(), nil
@@ -86,10 +87,11 @@ type routeConn struct {
 	certified atomic.Bool
 }
 
-// Write marks the connection as authenticated on the first write after its certificate was
-// accepted. Accepting the certificate is not enough, because crypto/tls checks it before the peer
-// proves that it has the private key. The nats-server's next write either follows that proof, or is
-// a TLS alert after which it closes the connection.
+// Write marks the connection as authenticated on the first write after the peer's certificate was
+// accepted. Acceptance alone is not enough, because crypto/tls checks the certificate before the
+// peer proves that it has the private key. If the proof succeeds, the nats-server's next write
+// comes after it. If the proof fails, the next write is a TLS alert, and the nats-server then
+// closes the connection.
 func (c *routeConn) Write(p []byte) (int, error) {
 	if c.certified.CompareAndSwap(true, false) {
 		c.Authenticated()

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// A route between two nats-servers carries the messages of every account, which a confined server
-// must not see. A confined server therefore has no route and no nats-server. It tunnels each
-// container's connections to a voter, which looks up the account in its own catalog
+// A route between two nats-servers carries the messages of every account. A confined server must
+// not see all of those messages, so it has no route and no nats-server. Instead, it tunnels each
+// container's connections to a voter. The voter looks up the container's account in its own catalog
 // (docs/decisions/0069).
 
 // ALPN identifies the tunnel on the data port. The client sends an instance ID and a newline; the

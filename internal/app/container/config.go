@@ -46,8 +46,8 @@ func readPayload(files []*os.File, payload any) error {
 	return link.Read(files[0], payload)
 }
 
-// configTimeout is how long a shim waits for its configuration, which never arrives if the daemon
-// has exited in the meantime.
+// configTimeout is how long a shim waits for its configuration. The timeout is needed because the
+// daemon may exit before it sends the configuration.
 const configTimeout = 10 * time.Second
 
 // awaitConfig waits for the shim's configuration.

@@ -174,7 +174,7 @@ func (c *Container) receive(ctx context.Context, l link.Conn) (response, []*os.F
 }
 
 // connError returns the error for a broken connection to the shim. The usual cause is that the
-// container has exited, so connError waits for that first.
+// container has exited, so connError first waits for the container's exit.
 func (c *Container) connError(ctx context.Context, err error) error {
 	select {
 	case <-c.done:

@@ -55,8 +55,8 @@ type host struct {
 	processes *proc.Processes
 	limits    bool // whether memory limits are supported
 	dir, root string
-	// The groups field is the name of the cgroup tree. killSupervisor simulates the effects that
-	// the supervisor's death has in the kernel.
+	// The "groups" field is the name of the cgroup tree. killSupervisor simulates what the kernel
+	// does when the supervisor dies.
 	groups         string
 	killSupervisor func()
 }

@@ -26,8 +26,9 @@ type CreateRequest struct {
 	Users runc.Users `json:"users"`
 }
 
-// SetupResponse is the setup helper's reply. After a CreateRequest, the attached files are the
-// directory with the Spec's Files and, if there is one, the main process's terminal.
+// SetupResponse is the setup helper's reply. The reply to a CreateRequest has up to two attached
+// file descriptors. The first is the directory that holds Spec.Files. The second is the main
+// process's terminal, if it has one.
 type SetupResponse struct {
 	// Error is the cause of a failure, or empty on success.
 	Error string `json:"error,omitempty"`
@@ -40,8 +41,8 @@ type SetupResponse struct {
 	ServesVolumes bool `json:"stays,omitempty"`
 }
 
-// GrowRequest asks a running setup helper to expand a Mount's Source to its new size. The reply is
-// a SetupResponse.
+// GrowRequest asks a running setup helper to expand a mounted volume to its new size. The volume is
+// identified by Mount.Source. The reply is a SetupResponse.
 type GrowRequest struct {
 	Volume string `json:"volume"`
 	Bytes  int64  `json:"bytes"`

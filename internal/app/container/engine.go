@@ -79,7 +79,7 @@ func (e *Engine) Create(ctx context.Context, s Spec) (*Container, error) {
 		err = errKilledEarly
 	}
 	if err != nil {
-		// It is unknown whether the start succeeded, so the container might be running despite the
+		// It is unknown whether the shim was started, so the container might be running despite the
 		// error.
 		late, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()

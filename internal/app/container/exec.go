@@ -27,8 +27,8 @@ type ExecOptions struct {
 	Stdin io.ReadCloser
 	// Stdout and Stderr receive the command's output. Nil discards it.
 	Stdout, Stderr io.Writer
-	// Terminal, if not nil, allocates a terminal, whose output all goes to Stdout. The channel
-	// delivers the window size on each change.
+	// Terminal, if not nil, allocates a terminal for the command. All output of the terminal goes
+	// to Stdout. The channel delivers the window size on each change.
 	Terminal <-chan Size
 }
 
@@ -86,8 +86,8 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 // execStreams connects a command's standard streams to those of the caller.
 type execStreams struct {
 	opts ExecOptions
-	// The ours field holds this process's ends of the pipes, or the terminal. The theirs field
-	// holds the command's ends.
+	// The "ours" field holds this process's ends of the pipes, or the terminal if the command has
+	// one. The "theirs" field holds the command's ends of the pipes.
 	ours, theirs []*os.File
 	outputs      sync.WaitGroup
 	helpers      sync.WaitGroup

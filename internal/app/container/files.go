@@ -45,8 +45,8 @@ func placedFiles(files []File) map[string]*placedFile {
 	return placed
 }
 
-// FileName returns the name of the i-th file of a Spec in the directory that the setup helper
-// passes to the shim.
+// FileName returns the name under which Spec.Files[i] is stored. The name is relative to the
+// directory that the setup helper passes to the shim.
 func FileName(i int) string { return strconv.Itoa(i) }
 
 // rewrite replaces a file's content in place, because the container has the file bind-mounted.

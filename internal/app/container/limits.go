@@ -11,10 +11,10 @@ const (
 	DefaultLayerBytes = 1 << 30
 	// DefaultPidsLimit is the default limit on a container's processes and threads.
 	DefaultPidsLimit = 2048
-	// helperTasks and volumeTasks are added to the cgroup's pids limit, because with cgroup v1 the
-	// helper processes share the container's pids cgroup. helperTasks covers the threads of the
-	// shim, the setup helper and runc. volumeTasks is added once for each mount, and covers the
-	// process that may be needed to serve that volume.
+	// helperTasks and volumeTasks are allowances that are added to a container's cgroup pids limit.
+	// They are needed because, with cgroup v1, the helper processes share the container's pids
+	// cgroup. helperTasks covers the threads of the shim, the setup helper and runc. volumeTasks is
+	// added once for each mount, and covers the process that may be needed to serve that volume.
 	helperTasks, volumeTasks = 64, 32
 )
 
@@ -24,8 +24,10 @@ func (s *Spec) setDefaults() {
 	s.PidsLimit = cmp.Or(s.PidsLimit, DefaultPidsLimit)
 }
 
-// cgroupLimits returns the limits of the shim's cgroup. RLIMIT_NPROC limits each of the container's
-// users to PidsLimit processes, which is below the cgroup's limit, so the helpers can still start
+// cgroupLimits returns the limits of the shim's cgroup.
+//
+// Two limits protect against fork bombs. RLIMIT_NPROC restricts each user in the container to
+// PidsLimit processes. The cgroup's pids limit is higher, so the helper processes can still start
 // threads during an ordinary fork bomb. The cgroup's limit stops a container that forks under many
 // user IDs.
 func (s *Spec) cgroupLimits() cgroup.Limits {

@@ -39,7 +39,8 @@ func descendants(pid string) (pids []string) {
 	return pids
 }
 
-// A container that fills its memory with dirty pages must not block the processes that write them back.
+// When a container fills its memory with dirty pages, the processes that write those pages back to
+// the volume must not be blocked.
 func TestVolumeUnderMemoryPressure(t *testing.T) {
 	h := newHost(t)
 	_, socket := newVolume(t)

@@ -38,8 +38,8 @@ type Line struct {
 // maxLineBytes is the length at which a long line is split.
 const maxLineBytes = 16 << 10
 
-// output writes a container's output to its log. A slow disk blocks the container. A full disk
-// drops lines, and the loss is recorded in the log as soon as possible.
+// output writes a container's output to its log. If the disk is slow, the container blocks. If the
+// disk is full, lines are dropped, and the loss is recorded in the log as soon as possible.
 type output struct {
 	reading sync.WaitGroup
 

@@ -36,8 +36,9 @@ const (
 	opAttach op = "attach"
 )
 
-// request is the first message on a connection. The files attached to opExec are the command's
-// stdin, stdout and stderr. With a terminal there are none, and the response carries the terminal.
+// request is the first message on a connection to the shim. An opExec request has the command's
+// stdin, stdout and stderr attached. If the command uses a terminal, the request has no attached
+// files, and the response carries the terminal.
 type request struct {
 	Op op `json:"op"`
 	// Signal is the signal number.
@@ -49,8 +50,8 @@ type request struct {
 	Bytes  int64  `json:"bytes,omitempty"`
 }
 
-// response is the reply to a request. opExec has two: one when the command starts, and one with its
-// exit status.
+// response is the reply to a request. An opExec request gets two responses: one when the command
+// starts, and one with the command's exit status.
 type response struct {
 	Error  string `json:"error,omitempty"`
 	Status Status `json:"status,omitempty"`

@@ -14,7 +14,7 @@ import (
 
 // This file exposes host sockets as TCP ports on the container's loopback interface.
 
-// relay is the listener of a Relay.
+// relay is the TCP listener for one forwarded port of a container (see Relay).
 type relay struct {
 	net.Listener
 	socket string

@@ -107,8 +107,9 @@ func pids(t *testing.T, text string) []int {
 	return found
 }
 
-// No process of the container survives, even one that left its session, when the shim is killed or
-// when the supervisor kills all workloads as it does on lease expiry. Nothing is left on the host.
+// The test kills a container in two ways: it kills the shim, and it makes the supervisor kill all
+// workloads as on lease expiry. No process of the container may survive, not even a process that
+// has left its Unix session. Nothing may be left on the host.
 func TestExitsWithShim(t *testing.T) {
 	h := newHost(t)
 	mark := fmt.Sprint(3600 + os.Getpid())
@@ -330,8 +331,8 @@ func TestUpdateFiles(t *testing.T) {
 	}
 }
 
-// A container's forwarded TCP port still reaches its unix socket on the host after a daemon restart
-// has replaced the socket.
+// A TCP port in a container is forwarded to a unix socket on the host. The forwarding must still
+// work after a daemon restart has replaced that socket.
 func TestRelay(t *testing.T) {
 	h := newHost(t)
 	socket := filepath.Join(t.TempDir(), "s.sock")

@@ -48,8 +48,8 @@ func (k *shimState) serve(l *net.UnixListener) {
 	}
 }
 
-// containerExitDelay is how long the shim waits, after an executed command is killed or fails, to
-// see whether the cause is that the whole container has exited.
+// containerExitDelay is how long the shim waits after an executed command is killed or fails. The
+// wait shows whether the command ended because the whole container exited.
 const containerExitDelay = 100 * time.Millisecond
 
 func (k *shimState) handle(l link.Conn) {

@@ -130,8 +130,9 @@ func runContainer(dir string, log io.Writer) (_ Exit, err error) {
 	return exit, err
 }
 
-// killOnHelperExit kills the container if the helper that serves its volumes exits. The container
-// would otherwise see I/O errors caused only by a host fault.
+// killOnHelperExit kills the container if the helper process that serves its volumes exits.
+// Otherwise the container would see I/O errors that come from a fault on the host and not from the
+// volumes.
 func (k *shimState) killOnHelperExit() {
 	if !k.helper.servesVolumes {
 		return

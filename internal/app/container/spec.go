@@ -61,12 +61,13 @@ type Spec struct {
 // Mount makes a host resource available at a path in the container.
 type Mount struct {
 	// Source is a directory, a file, or a volume (an NBD socket or a block device). A volume that
-	// was never written is formatted with FileSystem. Its root directory is owned by the owner of
-	// Target in the image, or else by User.
+	// was never written is formatted with FileSystem. The new root directory gets the owner that
+	// Target has in the image. If the image has no such directory, Spec.User becomes the owner.
 	//
-	// Mounts are ID-mapped: files belong to the container's users with the IDs stored on disk. If
-	// the file system does not support that (tmpfs before Linux 6.3, such as /run on Debian 12),
-	// the files belong to "nobody" and only their permissions for others apply.
+	// Mounts are ID-mapped, so a user ID stored on disk refers to the container's user with that
+	// ID. Some file systems do not support ID mapping, such as tmpfs before Linux 6.3 (/run on
+	// Debian 12). There the files belong to "nobody", and only the permission bits for "other"
+	// apply.
 	Source string `json:"source"`
 	// Target is the absolute path in the container, which is created if it is missing. Symlinks in
 	// it are resolved inside the container, and must not resolve to /, /dev, /proc or /sys.
@@ -137,7 +138,8 @@ func (s *Spec) check() error {
 // Status is the state of a container.
 type Status string
 
-// The container statuses. A container that has exited has an Exit instead.
+// These constants are the possible values of Status. A container that has exited has no Status; an
+// Exit value describes it instead.
 const (
 	// Created means that setup is complete and the main process is waiting for Start.
 	Created Status = "created"

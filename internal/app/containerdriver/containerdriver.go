@@ -36,9 +36,9 @@ type Options struct {
 
 // Service describes the cluster services of one guest.
 type Service struct {
-	// Dir is the host directory that is mounted at Path in the container. The container must not be
-	// able to modify it, because the daemon and the shim access the directory as root, so the mount
-	// is read-only.
+	// Dir is the host directory that is mounted at Path in the container. The mount is read-only.
+	// The container must not be able to modify the directory, because the daemon and the shim
+	// access it as root.
 	Dir, Path string
 	// Mounts are additional mounts for the guest.
 	Mounts      []container.Mount
@@ -223,7 +223,8 @@ func (g *guest) PressPower(ctx context.Context) error { return g.Terminate(ctx) 
 func (g *guest) Reset(context.Context) error { return hypervisor.ErrUnsupported }
 func (g *guest) Pause(context.Context) error { return hypervisor.ErrUnsupported }
 
-// Resume starts a container that an earlier daemon process created but exited without starting.
+// Resume starts a container that was created but never started. This happens when an earlier daemon
+// process exits between the two steps.
 func (g *guest) Resume(ctx context.Context) error { return g.Start(ctx) }
 
 func (g *guest) Console(context.Context) (io.ReadWriteCloser, error) {

@@ -29,9 +29,9 @@ func attachNIC(pid int, n hypervisor.Network) error {
 	return nil
 }
 
-// configureNIC configures the interface without entering the container's network namespace. If the
-// process's main thread entered the namespace, it could stay there, and the namespace would then
-// outlive its container.
+// configureNIC configures the interface without entering the container's network namespace. If this
+// process's main thread entered the namespace, the thread could stay there. The namespace would
+// then outlive its container.
 func configureNIC(pid int, n hypervisor.Network) error {
 	ns, err := netns.GetFromPid(pid)
 	if err != nil {

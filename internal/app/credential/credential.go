@@ -1,7 +1,8 @@
 // Package credential issues the TLS certificates with which app instances prove their identity.
 //
 // It contains the app CA and the instance certificates. Certificates for servers and administrators
-// belong in cluster, and an app's certificate is never accepted in their place.
+// belong in package cluster. An app's certificate is never accepted as a server or administrator
+// certificate.
 package credential
 
 import (
@@ -41,7 +42,8 @@ const (
 	// can therefore fail for two days without harm.
 	validity      = 72 * time.Hour
 	renewInterval = 24 * time.Hour
-	// backdate allows for peers whose clocks are behind.
+	// backdate is the amount by which a certificate's NotBefore time precedes the time of issue. It
+	// allows for peers whose clocks are behind.
 	backdate = time.Hour
 )
 

@@ -14,9 +14,10 @@ import (
 // retries take about an hour.
 const failuresPerWarning = 60
 
-// Keep keeps the certificate in dir valid. renew replaces the certificate and returns the time of
-// the next renewal. If dir has no certificate, Keep makes the first attempt before it returns, so
-// that the container finds one when it starts. The returned function runs until ctx ends.
+// Keep keeps the certificate in dir valid. The renew callback replaces the certificate and returns
+// the time of the next renewal. If dir has no certificate, Keep calls renew once before it returns,
+// so that the container finds a certificate when it starts. The returned function performs the
+// later renewals, and runs until ctx ends.
 func Keep(ctx context.Context, dir string, log *slog.Logger, renew func(context.Context) (time.Time, error)) (run func()) {
 	retry := backoff.Exponential{Initial: time.Second, Max: time.Minute}
 	failures := 0

@@ -223,7 +223,7 @@ func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end
 }
 
 // writeEntries writes one line for each key. Until the last key is written, the total size of the
-// entries counts toward the amount of output that the container has not yet read.
+// entries is added to d.backlog, which counts the output that the container has not read yet.
 func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue) error {
 	var size int64
 	for _, kv := range kvs {

@@ -20,9 +20,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// The daemon serves the services socket, so the memory for a container's requests is not covered by
-// that container's memory limit. These limits, and those in internal/cluster/appetcd, bound the
-// daemon's memory instead (docs/decisions/0069).
+// The daemon serves the services socket, so a container's memory limit does not cover the memory
+// that its requests use. These limits bound that memory in the daemon instead, together with the
+// limits in internal/cluster/appetcd (docs/decisions/0069).
 const (
 	// MaxConnections is the maximum number of open connections per container.
 	MaxConnections = 256
@@ -141,9 +141,9 @@ func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p httpError) {
 // bodyKey is the context key of a request's meteredBody.
 type bodyKey struct{}
 
-// meteredBody counts the bytes read from a request body toward the container's MaxInputBytes until
-// the request ends. That also bounds gRPC, which reads ahead without flow control when it runs
-// under net/http.
+// meteredBody is a request body whose bytes count toward the container's MaxInputBytes. The bytes
+// count from the time they are read until the request ends. This also bounds the memory of gRPC,
+// which reads ahead without flow control when it runs under net/http.
 type meteredBody struct {
 	io.ReadCloser
 	input *appetcd.Gauge
@@ -183,8 +183,9 @@ func (b *meteredBody) finish() {
 	b.release(MaxInputBytes)
 }
 
-// releaseMessages is a gRPC interceptor that stops counting each message of a client stream once
-// the message has been received, so that a long-lived stream does not reach MaxInputBytes.
+// releaseMessages is a gRPC interceptor for client streams. Once a message has been received, the
+// interceptor stops counting it toward MaxInputBytes. Otherwise a long-lived stream would reach
+// that limit.
 func releaseMessages(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	body, ok := stream.Context().Value(bodyKey{}).(*meteredBody)
 	if !ok {
@@ -209,7 +210,8 @@ func (s releasingStream) RecvMsg(m any) error {
 	return err
 }
 
-// backlogWriter counts the bytes of a blocked write as output that the client has not yet read.
+// backlogWriter is a response writer that tracks output that the client has not read yet. While a
+// write is blocked, its bytes count as unread output.
 type backlogWriter struct {
 	http.ResponseWriter
 	backlog *appetcd.Gauge

@@ -19,9 +19,10 @@ import (
 const (
 	lockPrefix   = "lock/"
 	leaderPrefix = "leader/"
-	// heartbeatInterval is how often a lock holder is sent an empty line. When curl holds a lock in
-	// a shell pipeline, it notices that the next command has exited only when it writes to the
-	// pipe. The heartbeat forces such a write, so curl exits and the lock is released.
+	// heartbeatInterval is how often a lock holder is sent an empty line. The heartbeat is for curl
+	// holding a lock in a shell pipeline. curl notices that the next command in the pipeline has
+	// exited only when curl writes to the pipe. The heartbeat forces such a write, so curl exits
+	// and the lock is released.
 	heartbeatInterval = time.Second
 )
 

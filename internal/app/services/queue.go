@@ -16,10 +16,11 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A task in a queue is a key that is deleted on completion. A worker claims a task by creating a
-// second key, which is deleted when the worker's session ends or its time limit expires. The task
-// is then available again. The claim key's revision is the worker's fencing token: a later claim
-// has a higher one, and only the current one is valid.
+// Each task in a queue is an etcd key, which is deleted when the task completes. A worker claims a
+// task by creating a second key, the claim key. The claim key is deleted when the worker's session
+// ends or the claim's time limit expires. The task is then available again. The claim key's
+// revision is the worker's fencing token. A later claim has a higher token, and only the current
+// claim's token is valid.
 
 const (
 	// defaultClaimTime and maxClaimTime are the default and maximum time limits of a claim.
@@ -27,13 +28,13 @@ const (
 	// taskPageSize is the number of tasks listed at once. A worker picks at random among up to
 	// maxCandidates unclaimed tasks, so that workers do not all contend for the same one.
 	taskPageSize, maxCandidates = 256, 16
-	// smallResult is the largest size, in bytes, at which a job's result uses no more space than
-	// the task that it replaces. Such a result is stored even if the app is over its quota;
-	// otherwise an overfull queue could never drain.
+	// smallResult is the size in bytes up to which a job's result counts as small. A small result
+	// uses no more space than the task that it replaces, so it is stored even if the app is over
+	// its quota. Otherwise an overfull queue could never drain.
 	smallResult = 128
 )
 
-// queue represents one of an app's task queues, or all of the app's jobs that share a name.
+// queue is either a task queue (/queue/NAME) or a job queue (/jobs/NAME) of one app.
 type queue struct {
 	// path is the queue's URL path, and prefix is its key prefix.
 	path, prefix string
@@ -46,8 +47,9 @@ func (q queue) task(id string) string     { return q.prefix + "task/" + id }
 func (q queue) claimKey(id string) string { return q.prefix + "sign/taker/" + id }
 func (q queue) result(id string) string   { return q.prefix + "result/" + id }
 
-// signalPrefix returns the key prefix that waiting workers watch. It contains the claim keys, and
-// the key "added", which is written with each new task.
+// signalPrefix returns the etcd key prefix that idle workers watch for available tasks. The keys
+// that record workers' claims on tasks are under this prefix. So is the key "added", which is
+// written with each new task.
 func (q queue) signalPrefix() string { return q.prefix + "sign/" }
 func (q queue) added() string        { return q.signalPrefix() + "added" }
 

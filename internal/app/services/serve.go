@@ -84,8 +84,8 @@ type service struct {
 	server   *Server
 	instance Instance
 	running  context.Context // done when the instance exits
-	// requests is a mutex that each request in progress holds for reading. The "tasks" field tracks
-	// the instance's background goroutines.
+	// The "requests" mutex is read-locked by each request in progress. The "tasks" field tracks the
+	// instance's background goroutines.
 	requests sync.RWMutex
 	tasks    sync.WaitGroup
 
@@ -101,8 +101,8 @@ type service struct {
 type backend struct {
 	*service
 	// keys is the etcd client for the app's own keys. The other two clients are for the keys that
-	// implement locks and queues: "internal" ignores the app's storage quota, while "metered"
-	// enforces the quota and is used for writes that add data.
+	// implement locks and queues. The "internal" client ignores the app's storage quota. The
+	// "metered" client enforces the quota, and is used for writes that add data.
 	keys, internal, metered *clientv3.Client
 	etcd                    http.Handler
 	backlog                 *appetcd.Gauge

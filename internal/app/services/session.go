@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// sessionTTL is the TTL of an instance's lease. It determines how soon the other instances
-	// notice that the instance's server has failed.
+	// sessionTTL is the TTL of the etcd lease that represents an instance's liveness. It determines
+	// how soon the other instances notice that the instance's server has failed.
 	sessionTTL = 4 * time.Second
 	// renewInterval is the delay between renewals, and retryPause the delay after a failed one.
 	renewInterval = time.Second
@@ -32,8 +32,9 @@ const (
 	memberPrefix = "member/"
 )
 
-// session represents an instance's liveness. It is a lease that ends soon after the instance exits
-// or its server fails. Everything that the instance holds is released with it.
+// session represents an instance's liveness. It is an etcd lease that ends soon after the instance
+// exits or its server fails. The instance's locks and everything else that it holds are released
+// when the lease ends.
 type session struct {
 	lease clientv3.LeaseID
 	// ctx is canceled before the earliest time at which the session's lease could expire in etcd.
@@ -82,7 +83,8 @@ func (d *backend) awaitSession(ctx context.Context) (*session, error) {
 	}
 }
 
-// maintainSession keeps the instance registered as a member until it exits.
+// maintainSession keeps the instance in its app's list of live instances (/members) until the
+// instance exits.
 func (d *backend) maintainSession() {
 	for logged := false; d.running.Err() == nil; {
 		l, until, err := d.openSession(d.running)
@@ -102,7 +104,8 @@ func (d *backend) maintainSession() {
 	}
 }
 
-// openSession grants a lease and registers the instance as a member.
+// openSession grants an etcd lease and adds the instance to its app's list of live instances
+// (/members).
 func (d *backend) openSession(ctx context.Context) (l *session, until time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sessionTTL)
 	defer cancel()
@@ -125,8 +128,8 @@ func (d *backend) memberJSON() string {
 	return string(b)
 }
 
-// renew keeps renewing a session's lease. It gives up once the lease may have expired, which it
-// measures from the time that the last successful renewal was sent.
+// renew keeps renewing a session's etcd lease. It gives up once the lease may have expired. The
+// lease's TTL is counted from the time at which the last successful renewal was sent.
 func (d *backend) renew(ctx context.Context, l *session, until time.Duration) {
 	for pause := renewInterval; ; {
 		if backoff.Sleep(ctx, min(pause, until-boottime.Now())) != nil || boottime.Now() >= until {

@@ -58,8 +58,9 @@ func StartEtcd(t testing.TB) (*Etcd, *clientv3.Client) {
 	e.Start()
 	t.Cleanup(e.Stop)
 	cli := e.Client("etcd")
-	// etcd reports ready before it has set up its client listener. That setup reads os.Stderr,
-	// which races with testing.M.Run if the caller is a TestMain, so wait for a served request.
+	// Wait until etcd has served a request. etcd reports that it is ready before it has set up its
+	// client listener. That setup reads os.Stderr, which races with testing.M.Run if the caller is
+	// a TestMain.
 	if _, err := cli.Get(context.Background(), "ready"); err != nil {
 		t.Fatalf("wait for etcd: %v", err)
 	}
@@ -161,8 +162,8 @@ func (e *Etcd) each(name string, do func(*conn)) {
 	}
 }
 
-// dial connects to etcd's current address. A port that it used before may now belong to another
-// process.
+// dial connects to etcd's current address. It never uses an earlier address, because that port may
+// now belong to another process.
 func (e *Etcd) dial(ctx context.Context, address string) (net.Conn, error) {
 	name, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -199,7 +200,8 @@ type conn struct {
 	closed chan struct{}
 
 	mu sync.Mutex
-	// frozen is closed by thaw; nil while the connection is not frozen.
+	// The "frozen" channel is closed when the connection is thawed. It is nil while the connection
+	// is not frozen.
 	frozen chan struct{}
 }
 

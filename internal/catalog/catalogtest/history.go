@@ -83,8 +83,8 @@ type History struct {
 // NewHistory returns an empty history that starts now.
 func NewHistory() *History { return &History{began: time.Now()} }
 
-// Client returns a new client ID. After an unknown outcome a client must take a new ID, because its
-// previous operation never completes.
+// Client returns a new client ID. A client must take a new ID after an operation with an unknown
+// outcome, because the checker treats that operation as never completing.
 func (h *History) Client() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()

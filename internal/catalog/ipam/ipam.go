@@ -74,9 +74,10 @@ func Check(p netip.Prefix, a netip.Addr) error {
 	return CheckHost(p, a)
 }
 
-// Free returns an address that is not taken, or ErrExhausted if there is none. The search starts at
-// an offset derived from the name of the address's future owner. Concurrent allocations therefore
-// rarely collide, and a released address is rarely reused immediately.
+// Free returns an address that is not taken, or ErrExhausted if there is none. The owner argument
+// names the object that will get the address, and the search starts at an offset derived from that
+// name. Concurrent allocations therefore rarely collide, and a released address is rarely reused
+// immediately.
 func Free(p netip.Prefix, owner string, taken func(netip.Addr) bool) (netip.Addr, error) {
 	a, found := search(nth(p, reserved), hosts(p), owner, taken)
 	if !found {

@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 )
 
-// Range returns the range from which a bridged network allocates machine addresses. It is empty for
-// other networks.
+// Range returns the range from which a bridged network allocates machine addresses. The range is
+// empty if the network is not bridged.
 func Range(n *argonv1.Network) ipam.Range {
 	r, _ := ipam.ParseRange(n.GetSpec().GetBridged().GetRange()) // validated when the network was created
 	return r

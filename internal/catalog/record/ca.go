@@ -46,7 +46,7 @@ func TrustsCAs(s *argonv1.Server, c *argonv1.Cluster) bool {
 //
 // A rotation has three requirements, in order. All servers must trust the new CA before it issues
 // any certificate. All clients must have a certificate from the new CA before servers switch to
-// theirs. Finally, all servers must have a certificate from the new CA.
+// certificates from that CA. Finally, all servers must have a certificate from the new CA.
 func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []*argonv1.Hint {
 	change := c.GetCaRotation()
 	if change == nil {

@@ -26,8 +26,9 @@ func DesiredFor(c *argonv1.Checkpoint) argonv1.DesiredState {
 	return argonv1.DesiredState_DESIRED_STATE_RUNNING
 }
 
-// FailCheckpoint marks a checkpoint as failed and reports whether it also changed m, which may be
-// nil. A machine that was being suspended to the checkpoint has its desired state reset to running.
+// FailCheckpoint marks a checkpoint as failed. If the checkpoint was being taken to suspend the
+// machine m, it also resets the machine's desired state to running. It reports whether it changed
+// m. The argument m may be nil.
 func FailCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, why string) (machineChanged bool) {
 	c.State, c.Reason = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED, why
 	if !ForSuspend(c) || !ToSuspend(m) || m.GetRun().GetResume() != nil {

@@ -52,9 +52,9 @@ func DiskUsage(u *argonv1.Usage, name string) *argonv1.DiskUsage {
 	return nil
 }
 
-// Space returns the measured space that a server has for replicas, summed over its healthy disks
-// that are not being removed. If there are none, it returns the space of the main disk, which also
-// holds the server's images.
+// Space returns the measured space that a server has for replicas. It sums the space of the
+// server's healthy disks, except for disks that are being removed. If no disk qualifies, it returns
+// the space of the main disk, because that disk also holds the server's images.
 func Space(s *argonv1.Server, measured []*argonv1.DiskUsage) (free, total uint64) {
 	for _, u := range measured {
 		if AcceptsReplicas(Disk(s, u.GetName()), nil) {
@@ -105,8 +105,8 @@ func AcceptsReplicas(d *argonv1.Disk, want *argonv1.Storage) bool {
 	return DiskHealthy(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass())
 }
 
-// RoleLabel is a built-in server label that a volume can require. Servers with the vote role
-// implicitly have the label with the value VoteRole, and other servers never have it.
+// RoleLabel is a built-in server label that a volume can require. Every server with the vote role
+// implicitly has this label, set to VoteRole. Other servers never have the label.
 const RoleLabel, VoteRole = "argon.role", "vote"
 
 // MayHold reports whether a server has the labels that the storage requirements specify.
@@ -123,8 +123,8 @@ func MayHold(s *argonv1.Server, want *argonv1.Storage) bool {
 	return true
 }
 
-// onMatchingDisk reports whether a replica is on a disk of its server that satisfies the predicate,
-// or can still be placed on one.
+// onMatchingDisk reports whether a replica's disk satisfies the predicate. If the replica has no
+// disk yet, it reports whether any disk of the replica's server satisfies the predicate.
 func onMatchingDisk(s *argonv1.Server, r *argonv1.Replica, is func(*argonv1.Disk) bool) bool {
 	return AnyDisk(s, func(d *argonv1.Disk) bool { return (AwaitsDisk(r) || DiskName(d) == DiskOf(r)) && is(d) })
 }
@@ -154,10 +154,11 @@ func OnlyInParent(v *argonv1.Volume) bool {
 	return v.GetEpoch() == 0 && v.GetBase().GetVolumeId() != "" && !AnyInSync(v)
 }
 
-// These are the problems of a disk for which the API suggests remedies.
+// These are the values of Disk.problem for which the API suggests remedies.
 const (
-	// DiskNotFound is the problem of a disk that the catalog records but its server has not found.
+	// DiskNotFound is the value of Disk.problem when the catalog lists a disk but the server cannot
+	// find the disk.
 	DiskNotFound = "not found"
-	// DiskAdopted is the problem of a disk whose label names another server.
+	// DiskAdopted is the value of Disk.problem when a disk's on-disk label names another server.
 	DiskAdopted = "another server has adopted the disk"
 )

@@ -8,8 +8,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Sides returns the two sides of a firewall rule. The first selects the machines in the rule's
-// network to which the rule applies, and the second selects their peers.
+// Sides returns the two peer lists of a firewall rule. The first list selects the machines that the
+// rule applies to, within the rule's network. The second list selects the other end of the traffic.
 func Sides(s *argonv1.FirewallRuleSpec) (machines, others []*argonv1.FirewallPeer) {
 	if s.GetEgress() {
 		return s.GetFrom(), s.GetTo()
@@ -17,8 +17,8 @@ func Sides(s *argonv1.FirewallRuleSpec) (machines, others []*argonv1.FirewallPee
 	return s.GetTo(), s.GetFrom()
 }
 
-// MatchesPeers reports whether a machine matches one side of a rule. An empty side matches every
-// machine.
+// MatchesPeers reports whether a machine matches a firewall rule's list of sources or destinations.
+// An empty list matches every machine.
 func MatchesPeers(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
 	return len(side) == 0 || slices.ContainsFunc(side, func(p *argonv1.FirewallPeer) bool {
 		if p.GetLabel() == "" {
@@ -30,8 +30,8 @@ func MatchesPeers(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
 	})
 }
 
-// PeerSubnets returns the subnets listed on one side of a rule. They were validated when the rule
-// was created.
+// PeerSubnets returns the subnets in a firewall rule's list of sources or destinations. The subnets
+// were validated when the rule was created.
 func PeerSubnets(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
 	for _, p := range side {
 		if subnet, err := netip.ParsePrefix(p.GetSubnet()); err == nil {

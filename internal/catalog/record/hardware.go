@@ -27,9 +27,9 @@ func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
 // memoryStep is the granularity of memory hotplug, in bytes.
 const memoryStep = 4 << 20
 
-// Resized returns the vCPUs and memory that a running guest should have: the desired values if they
-// are within its hotplug limits, and otherwise its current ones. vCPUs can only be added (decision
-// 64).
+// Resized returns the vCPU count and memory size that a running guest should have. These are the
+// values in the machine's spec if hot-plugging can reach them. Otherwise they are the guest's
+// current values. vCPUs can be added but not removed (decision 64).
 func Resized(m *argonv1.Machine) (cpus uint32, memoryBytes uint64) {
 	h, cpus, memoryBytes := m.GetAssignment().GetActiveHardware(), m.GetSpec().GetCpus(), m.GetSpec().GetMemoryBytes()
 	if h == nil {
@@ -77,9 +77,9 @@ func EffectiveHardware(m *argonv1.Machine) *argonv1.Hardware {
 	return h
 }
 
-// AsStarted returns a machine record that describes the guest as it is currently running. It omits
-// changes that are in progress or that await a restart, because a new guest that takes over this
-// guest's memory must have the same hardware.
+// AsStarted returns a machine record that describes the guest as it is currently running. The
+// record omits spec changes that are in progress or that await a restart. This matters for a new
+// guest that takes over this guest's memory, because both guests must have the same hardware.
 func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m

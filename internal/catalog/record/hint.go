@@ -7,7 +7,7 @@ import (
 )
 
 // Hint returns a warning or a problem description with its remedies. The text never names a CLI
-// command. A response carries the text in a string field, and the hint next to it.
+// command. An API response carries the text twice: in a plain string field, and in the hint.
 func Hint(text string, remedies ...*argonv1.Remedy) *argonv1.Hint {
 	return &argonv1.Hint{Text: text, Remedies: remedies}
 }
@@ -17,7 +17,8 @@ func Hintf(format string, args ...any) *argonv1.Hint {
 	return Hint(fmt.Sprintf(format, args...))
 }
 
-// PrefixHint returns a hint with the remedies of h, whose text starts with prefix.
+// PrefixHint returns a copy of the hint h with prefix prepended to its text. The remedies are
+// unchanged.
 func PrefixHint(prefix string, h *argonv1.Hint) *argonv1.Hint {
 	return Hint(prefix+h.GetText(), h.GetRemedies()...)
 }

@@ -77,8 +77,9 @@ func Arrived(m *argonv1.Machine) bool {
 	return false
 }
 
-// AtRest reports whether no part of a machine is running: it is unassigned, or its server reports
-// the current assignment as stopped (or as suspended, if that is the desired state).
+// AtRest reports whether no part of a machine is running. That is true if the machine is
+// unassigned, or if its server reports it as stopped under the current assignment. A report of
+// "suspended" also counts if the machine's desired state is suspended.
 func AtRest(m *argonv1.Machine) bool {
 	if m.GetAssignment().GetServerId() == "" {
 		return true
@@ -93,8 +94,8 @@ func AtRest(m *argonv1.Machine) bool {
 // Active reports whether a machine is running or about to run.
 func Active(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" || ToRun(m) }
 
-// ToRun reports whether a machine's desired state is running. It may first have to stop on its
-// current server; see ToRunHere.
+// ToRun reports whether a machine's desired state is running. Such a machine may still have to stop
+// on its current server before it starts elsewhere; see ToRunHere.
 func ToRun(m *argonv1.Machine) bool {
 	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 }
@@ -122,9 +123,9 @@ func DesiredHere(m *argonv1.Machine) argonv1.DesiredState {
 }
 
 // NextGeneration returns the VM generation ID for a machine that resumes from a checkpoint. It
-// normally returns the argument "fresh", which must be an unused ID. If the machine had no
-// generation ID at the checkpoint, it returns "", because the saved guest has no generation ID
-// device.
+// normally returns the "fresh" argument, which must be an unused ID. It returns "" if the machine
+// had no generation ID when the checkpoint was taken, because the saved guest then has no
+// generation ID device.
 func NextGeneration(was *argonv1.Machine, fresh string) string {
 	if was.GetRun().GetGenerationId() == "" {
 		return ""

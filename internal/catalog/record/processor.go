@@ -41,8 +41,8 @@ func ConfiguredCPULevel(s *argonv1.Settings) argonv1.CpuLevel {
 	return s.GetCpuLevel()
 }
 
-// ProcessorBelow reports whether the CPU feature level that a server offers to KVM guests is known
-// to be lower than the given level.
+// ProcessorBelow reports whether a server's CPU feature level for KVM guests is known to be lower
+// than the given level.
 func ProcessorBelow(s *argonv1.Server, level argonv1.CpuLevel) bool {
 	return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetCpuLevel() >= minCPULevel && s.GetCpuLevel() < level
 }
@@ -62,7 +62,7 @@ func EffectiveCPULevel(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) a
 	return all
 }
 
-// SetProcessor records in h which CPU a guest gets when it starts on the given server.
+// SetProcessor sets the CPU fields of h for a guest that starts on the given server.
 func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 	if h.CpuLevel = p; p == cpuLevelHost {
 		h.CpuName = on.GetCpuName()

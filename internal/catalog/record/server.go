@@ -8,8 +8,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// CertificateExpiryWarning is how long before a server's certificate expires that operators are
-// warned about it. By then, renewal has been failing for more than a week.
+// CertificateExpiryWarning is the remaining lifetime of a server's certificate at which operators
+// are warned. By then, renewal has been failing for more than a week.
 const CertificateExpiryWarning = 21 * 24 * time.Hour
 
 // AcceptsWorkloads reports whether machines and apps may be placed on a server: it has the compute
@@ -53,10 +53,10 @@ func InZone(s *argonv1.Server, zone string) bool {
 // their parent.
 const NestedZones = 4
 
-// Crowding scores how close a zone is to a list of other zones. At each nesting level, such as hall
-// and rack, it counts the other zones that share that level. The outermost level weighs most, so
-// the lowest score belongs to the zone that is furthest from all others. The score is meaningful
-// only for comparison.
+// Crowding scores how close a zone is to a list of other zones. Zones can be nested, such as a rack
+// in a hall. At each nesting level, Crowding counts the other zones that are in the same hall, the
+// same rack, and so on. The outermost level weighs most, so the lowest score belongs to the zone
+// that is furthest from all others. The score is meaningful only for comparison.
 func Crowding(zone string, others []string) (sum uint64) {
 	parts := strings.Split(zone, "/")
 	for depth := 1; depth <= NestedZones; depth++ {

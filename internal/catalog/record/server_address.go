@@ -10,8 +10,8 @@ import (
 var hostName = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?$`)
 
 // ValidAddress reports whether address is a valid server address: a unicast IP address, or a host
-// name outside argon.internal. Names in that domain are reserved for identifying a certificate's
-// role.
+// name outside argon.internal. Names in that domain are reserved, because certificates use them to
+// identify the holder's role.
 func ValidAddress(address string) bool {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		return ip.Zone() == "" && !ip.Unmap().IsUnspecified() && !ip.Unmap().IsMulticast()

@@ -16,8 +16,8 @@ const (
 	DefaultCPUOvercommit = 4
 	// DefaultMaxUnpackedImageBytes is the default limit on an unpacked container image.
 	DefaultMaxUnpackedImageBytes = 16 << 30
-	// DefaultParallel is the default number of machines, and of replicas, that leave a drained
-	// server concurrently.
+	// DefaultParallel is the default concurrency of a drain: the number of machines that move off
+	// the server at once. The same limit applies to replicas.
 	DefaultParallel  = 2
 	DefaultLinkMoves = 8
 )
@@ -34,8 +34,8 @@ func MaxUnpackedImageBytes(s *argonv1.Settings) uint64 {
 	return cmp.Or(s.GetMaxUnpackedImageBytes(), DefaultMaxUnpackedImageBytes)
 }
 
-// Parallel returns the number of machines, and of replicas, that a drain moves off a server
-// concurrently.
+// Parallel returns the number of machines that a drain moves off a server at once. The same limit
+// applies to replicas.
 func Parallel(d *argonv1.Drain) int { return int(cmp.Or(d.GetParallel(), DefaultParallel)) }
 
 // LinkMoves returns the maximum number of concurrent moves into or out of a zone.

@@ -41,13 +41,14 @@ func BeingRemoved(r *argonv1.Replica) bool {
 // never attached or its last attachment ended cleanly.
 func Clean(v *argonv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
 
-// RestoreGap is the minimum amount by which a catalog restore raises a volume's generation. It is
-// larger than any amount by which the generation can advance between a backup and its restore.
+// RestoreGap is the minimum amount that is added to a volume's generation when the catalog is
+// restored from a backup. The gap is so large that the generation cannot have advanced that far
+// since the backup was taken.
 const RestoreGap = 1 << 32
 
-// JustRestored reports whether a volume's record comes from a restored catalog and its replicas may
-// still differ: the volume is not Clean, and the replicas have not been confirmed equal since the
-// restore.
+// JustRestored reports whether a volume's replicas may still differ after the catalog was restored
+// from a backup. That is the case if the volume is not Clean and its replicas have not been
+// confirmed equal since the restore.
 func JustRestored(v *argonv1.Volume) bool {
 	return !Clean(v) && v.GetGeneration() >= v.GetEqualBefore()+RestoreGap
 }
@@ -60,10 +61,9 @@ func ScrubPending(v *argonv1.Volume) bool {
 // Growing reports whether a volume's desired size exceeds its current size.
 func Growing(v *argonv1.Volume) bool { return v.GetDesiredSizeBytes() > v.GetSizeBytes() }
 
-// Revocable reports whether a volume's attachment can be taken away for a machine even if the
-// primary does not release it. That is the case if the primary is a confined server and the
-// attachment is not for a machine. Apart from running machines, a confined server needs a volume
-// only for background work on the volume itself.
+// Revocable reports whether a volume can be taken from its primary by force when a machine needs
+// the volume. This is allowed if the primary is a confined server and has not attached the volume
+// for a machine. A confined server uses such an attachment only for background work on the volume.
 func Revocable(a *argonv1.Attachment, primary *argonv1.Server) bool {
 	return a != nil && a.GetMachineId() == "" && Confined(primary)
 }
@@ -84,10 +84,10 @@ func ReplicaServers(v *argonv1.Volume) []string {
 	return ids
 }
 
-// CreatedFromBase reports whether a replica should be created from its volume's base instead of by
-// a full resync. The base can be used even if the volume has been written since it was cloned,
-// because those writes are resynced afterwards. The base is not used if the volume has been
-// attached and is being flattened.
+// CreatedFromBase reports whether a new replica should be created from its volume's base instead of
+// by a full resync. Data written since the volume was cloned does not prevent this, because that
+// data is resynced afterwards. The result is false for a volume that is being flattened, unless the
+// volume has never been attached.
 func CreatedFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && v.GetBase() != nil &&
 		(v.GetEpoch() == 0 || !v.GetBase().GetFlattening())

@@ -247,8 +247,8 @@ func awaitApp(ctx context.Context, sess *session.Session, c *client.Client, name
 	return awaitRevision(ctx, sess, c, name, 0, wait, f)
 }
 
-// awaitRevision is like awaitApp, but fails if the update to the given revision fails. Zero means
-// any revision.
+// awaitRevision is like awaitApp, but also returns an error if the app's update to the given
+// revision fails. A revision of 0 accepts any revision.
 func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait, f output.Format) error {
 	v, err := Follow(ctx, sess, c, name, revision, wait)
 	if err != nil {
@@ -482,7 +482,7 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "id", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetApp().GetMeta().GetId()) }},
 }
 
-// InstanceSummary returns the state cell of an instance.
+// InstanceSummary returns the table cell that shows an instance's state.
 func InstanceSummary(v *argonv1.MachineView) output.Cell {
 	if v.GetMachine().GetStatus().GetUnhealthy() {
 		return output.Cell{Text: "unhealthy", Color: output.Red}
@@ -506,8 +506,8 @@ func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView
 	}
 }
 
-// instanceReason returns the reason for an instance's state, or else the error of a failed online
-// resize.
+// instanceReason returns the reason for an instance's state. If there is no reason, it returns the
+// error from a failed online resize, if any.
 func instanceReason(s *argonv1.MachineStatus) string {
 	for _, d := range s.GetDiskSizes() {
 		if d.GetError() != "" {

@@ -74,8 +74,9 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 			if l.GetTime() != nil {
 				req.InstanceSince[l.GetInstance()] = timestamppb.New(l.GetTime().AsTime().Add(time.Nanosecond))
 			}
-			// Resume only after a bookmark (an empty response), because a server that sends no
-			// bookmarks ignores InstanceSince.
+			// The log stream may be resumed only after the server has sent a bookmark (an empty
+			// response). A server that sends no bookmarks also ignores InstanceSince, the position
+			// from which to resume.
 			return proto.Size(l) == 0
 		},
 	}.Run(ctx)

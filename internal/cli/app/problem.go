@@ -7,7 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// appProblem returns the app's own problem, or else describes its first failed instance.
+// appProblem returns the problem that is reported for the app as a whole. If there is none, it
+// describes the app's first failed instance.
 func appProblem(v *argonv1.AppView) string {
 	if problem := v.GetApp().GetProblem(); problem != "" {
 		return problem

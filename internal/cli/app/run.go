@@ -129,9 +129,9 @@ With --timeout, the command keeps waiting for a paused update.
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
 		}
-		// Apply the flags to a scratch spec to find syntax errors before anything is imported. The
-		// scratch spec has a health check so that --health-interval is accepted without --health,
-		// since the app may already have one.
+		// Apply the flags to a scratch spec, to find syntax errors before any image is imported.
+		// The real app may already have a health check. The scratch spec therefore has one too, so
+		// that --health-interval is accepted without --health.
 		scratch := &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{Health: &argonv1.HealthCheck{}}}}
 		return flags.read(cmd, args, scratch)
 	}

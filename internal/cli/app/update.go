@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// This file has the flags of `argon app update` that remove list entries, and the wait for
-// resized volumes.
+// This file defines the flags of `argon app update` that remove list entries. It also contains the
+// code that waits for volume resizes to finish.
 
 // removeFlags names the entries to remove from an app's lists.
 type removeFlags struct {
@@ -104,9 +104,9 @@ func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string,
 	return names, err
 }
 
-// AwaitVolumeGrowth waits for the resize of each app volume whose size differs from its entry in
-// the "before" list, and returns the error of a failed resize. The controller starts these resizes
-// itself.
+// AwaitVolumeGrowth waits until an app's volumes have grown to their new sizes. It considers only
+// the volumes whose size differs from the one in the "before" list. It returns an error if a resize
+// fails. The controller starts these resizes automatically.
 func AwaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.AppVolume, now *argonv1.AppView) error {
 	return resizeVolumes(ctx, c, changedSizes(before, now))
 }
@@ -132,8 +132,9 @@ func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.
 }
 
 // failedResizes returns a resize request for each volume that failed to grow online to the size
-// given by --volume. Repeating the command therefore retries the resize. Otherwise the command
-// would report success, because the spec already has that size.
+// given by --volume. This lets the user retry a resize by repeating the command. Without these
+// requests, the repeated command would report success, because the app's spec already has the new
+// size.
 func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
 	var resizes []*argonv1.ResizeVolumeRequest
 	volumes, _ := workload.ParseAppVolumes(volumeFlags) // the update has already parsed them

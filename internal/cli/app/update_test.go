@@ -75,7 +75,8 @@ func TestWaitForSlowUpdate(t *testing.T) {
 	}
 }
 
-// A failed online resize stays visible, and repeating the command checks it again.
+// The error from a failed online volume resize stays visible, and repeating the update command
+// checks the resize again.
 func TestFailedResizeIsReportedAgain(t *testing.T) {
 	status := &argonv1.MachineStatus{DiskSizes: []*argonv1.DiskSize{
 		{VolumeId: "id-a", SizeBytes: 2 << 30},

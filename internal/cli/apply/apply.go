@@ -138,7 +138,8 @@ func (in *input) addFlags(cmd *cobra.Command) {
 	}
 }
 
-// plan reads the files, requests a plan from the server and prints the plan.
+// plan reads the manifest files, asks the server which changes they would cause, and prints those
+// changes.
 func (in *input) plan(ctx context.Context, sess *session.Session, c *client.Client) ([]*argonv1.ManifestFile, *argonv1.PlanApplyResponse, error) {
 	files, err := readFiles(sess, in.paths)
 	if err != nil {

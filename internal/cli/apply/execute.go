@@ -20,9 +20,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// Execute imports the images of a plan, runs its steps, and waits for the apps and machines. Steps
-// that the plan marks as deferred run last, because they may refer to app instances. Execute
-// removes no resources.
+// Execute carries out the changes that `argon apply` has planned. It imports the images, runs the
+// plan's steps, and waits for the apps and machines. Steps that are marked as deferred run last,
+// because they may refer to app instances. Execute removes no resources.
 func Execute(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
 	var first, deferred []*argonv1.ApplyStep
 	for _, s := range plan.GetSteps() { // import first, so that a failed import changes nothing
@@ -46,7 +46,8 @@ func Execute(ctx context.Context, sess *session.Session, c *client.Client, files
 	return runSteps(ctx, sess, c, files, deferred)
 }
 
-// importImage imports the image of a step if necessary, and records its name in the step.
+// importImage imports the image that an apply step needs, if necessary, and stores the image's name
+// in the step.
 func importImage(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.ApplyStep) (err error) {
 	switch i := s.GetImage(); {
 	case i == nil:
@@ -90,7 +91,8 @@ func runSteps(ctx context.Context, sess *session.Session, c *client.Client, file
 	return stream.Err()
 }
 
-// confirmRemovals asks for consent to the removals of a plan, before anything is changed.
+// confirmRemovals asks the user to confirm the resources that `argon apply` will remove. It is
+// called before anything is changed.
 func confirmRemovals(ctx context.Context, sess *session.Session, removals []*argonv1.PruneStep, force bool, yes confirm.Flag) error {
 	if len(removals) == 0 {
 		return nil

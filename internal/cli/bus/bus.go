@@ -132,7 +132,7 @@ with the same name reuses it.`,
 	return cmd
 }
 
-// runCommand returns the hidden command that a bus's container runs.
+// runCommand returns the hidden command that is executed inside the container of a bus.
 func runCommand(sess *session.Session) *cobra.Command {
 	limit := cliflag.DiskSize()
 	cmd := &cobra.Command{

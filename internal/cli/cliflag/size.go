@@ -36,8 +36,8 @@ func (s *ByteSize) Set(text string) error {
 // unit or was rounded, Note explains how it was interpreted.
 type WholeSize struct {
 	Bytes uint64
-	// Bare is the unit assumed for a number that has no unit: MiB for memory and GiB for disks, as
-	// users of other platforms expect.
+	// Bare is the unit assumed for a number that has no unit. It is MiB for memory and GiB for
+	// disks, which matches the convention on other platforms.
 	Bare string
 	Note string
 }

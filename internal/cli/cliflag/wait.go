@@ -6,14 +6,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Wait holds the flags that control whether a command waits for its request to take effect. A
-// Timeout of 0 waits for as long as there is progress.
+// Wait holds the flags that control whether a command waits for its request to take effect. If
+// Timeout is 0, the command waits for as long as the operation makes progress.
 type Wait struct {
 	NoWait  bool
 	Timeout time.Duration
 }
 
-// Add adds the flags to a command that by default waits for as long as there is progress.
+// Add adds the wait flags to a command that has no default timeout. Such a command waits for as
+// long as the operation makes progress.
 func (w *Wait) Add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&w.NoWait, "no-wait", false, "return without waiting")
 	cmd.Flags().DurationVar(&w.Timeout, "timeout", 0, "maximum time to wait (default: as long as there is progress)")

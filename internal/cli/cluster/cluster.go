@@ -97,7 +97,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// caFields returns the fields that show the progress and the blockers of a CA rotation.
+// caFields returns the output fields that show the progress of a CA rotation and what the rotation
+// is waiting for.
 func caFields(waits []string) []output.Column[*argonv1.Cluster] {
 	type cluster = *argonv1.Cluster
 	fields := []output.Column[cluster]{{Name: "ca", Value: func(c cluster) output.Cell {
@@ -206,7 +207,8 @@ func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
 	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("maximum concurrent rebalancing moves into or out of a zone; 0 means %d", record.DefaultLinkMoves))
 }
 
-// read builds a SetClusterRequest from the flags for which the "has" function returns true.
+// read builds a SetClusterRequest from the flags. It includes a flag only if has(flag) returns
+// true.
 func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*argonv1.SetClusterRequest, error) {
 	set := &argonv1.Settings{}
 	mask := &fieldmaskpb.FieldMask{}

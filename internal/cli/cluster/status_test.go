@@ -12,8 +12,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// When the number of server failures that the cluster can survive is unknown, the status says so
-// instead of showing the cluster as healthy or as short of capacity.
+// The number of server failures that the cluster can survive may be unknown. The status must then
+// report it as unknown, and must not show the cluster as healthy or as short of capacity.
 func TestStatusShowsUnknownSurvivability(t *testing.T) {
 	const capacity, quorum, unknown = argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN
 	for want, s := range map[string]*argonv1.Survivability{

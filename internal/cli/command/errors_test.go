@@ -11,8 +11,9 @@ import (
 	"connectrpc.com/connect"
 )
 
-// TestCertificateErrors checks that TLS failures caused by another cluster's certificate or by
-// clock skew get their own advice, instead of the advice to check that the server is running.
+// TestCertificateErrors checks the advice that is printed for TLS failures. A certificate from
+// another cluster and clock skew must each get specific advice, not the generic advice to check
+// that the server is running.
 func TestCertificateErrors(t *testing.T) {
 	for want, err := range map[string]error{
 		"belong to different clusters": x509.UnknownAuthorityError{},

@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// CheckHints checks the "did you mean" tables: no word may have two hints, and every hint must name
-// an existing command below root.
+// CheckHints validates the tables of "did you mean" suggestions. A word must not have two hints,
+// and every hint must name an existing command below root.
 func CheckHints(t *testing.T, root *cobra.Command) {
 	for _, table := range [][]hint{verbs, nouns} {
 		seen := map[string]bool{}

@@ -18,9 +18,10 @@ type FlagGroup struct {
 	Flags []string
 }
 
-// GroupFlags lists the flags of cmd under headings in its help, in the order of groups. Call it
-// after all flags are defined. It skips names that cmd does not have, so related commands can
-// share one list. If several groups name a flag, the first one wins.
+// GroupFlags makes the help of cmd list its flags under headings, one for each of the given groups,
+// in order. Call it after all flags are defined. It ignores flag names that cmd does not define, so
+// that related commands can share the same groups. A flag that is named in several groups appears
+// only in the first.
 func GroupFlags(cmd *cobra.Command, groups []FlagGroup) {
 	var titles []string
 	for _, g := range groups {

@@ -117,8 +117,9 @@ func FlagHelp(f *pflag.Flag) (syntax, text string) {
 	return syntax, text
 }
 
-// FlagUsage returns a flag's value placeholder and description. The placeholder is the `quoted`
-// word in the description, or else is derived from the flag's type.
+// FlagUsage returns the placeholder for a flag's value, and the flag's description. The placeholder
+// is the `quoted` word in the description. If there is no such word, the placeholder is derived
+// from the flag's type.
 func FlagUsage(f *pflag.Flag) (word, text string) {
 	kind := f.Value.Type()
 	word, text = pflag.UnquoteUsage(f)

@@ -12,16 +12,17 @@ import (
 // hint maps command names that other tools use to the argon commands to suggest instead.
 type hint struct {
 	words []string
-	// commands lists the candidate suggestions. Each is a command path, relative either to the root
-	// or to the parent of the unknown subcommand. The first candidate that exists is suggested.
+	// commands lists the commands that may be suggested. Each path is relative either to the root
+	// command or to the command under which the user typed the unknown word. The first command that
+	// exists is suggested.
 	commands []string
-	// fallback is the advice to print if none of the commands exists.
+	// fallback is the advice to print if none of the suggested commands exists.
 	fallback string
 }
 
-// verbs holds the hints for unknown subcommands. A suggested command is looked up under the parent
-// of the unknown subcommand, and then under `argon machine`, because most users mean a machine
-// command.
+// verbs holds the "did you mean" hints for unknown subcommands. A suggestion is first looked up in
+// the command group that the user typed. It is then looked up under `argon machine`, because most
+// users mean a machine command.
 var verbs = []hint{
 	{words: []string{"ps", "dir"}, commands: []string{"ls"}},
 	{words: []string{"info", "describe", "get", "inspect", "view", "dominfo"}, commands: []string{"show"}},
@@ -112,11 +113,12 @@ func hintFor(cmd *cobra.Command, word string) string {
 	return ""
 }
 
-// isFallback reports whether a hint is general advice rather than a suggested command. Such advice
-// applies only to machines.
+// isFallback reports whether a hint's text is general advice rather than a "did you mean"
+// suggestion. General advice is shown only for machine commands.
 func isFallback(text string) bool { return !strings.HasPrefix(text, "did you mean") }
 
-// hintIn looks up a word in one table and suggests the first command that exists.
+// hintIn looks up an unknown word in one table of hints. It suggests the first of that hint's
+// commands that exists.
 func hintIn(table []hint, word string, parents ...*cobra.Command) string {
 	for _, h := range table {
 		if !slices.Contains(h.words, word) {

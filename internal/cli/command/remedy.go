@@ -8,10 +8,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// adviceByAction has the default template of each action. A template is a phrase with one command
-// in backquotes. It can contain {kind}, {noun} (the command group of the kind), {name}, {arg}, and
-// {flags} (an argument of the form "a=1,b=2", written as flags). {arg=TEXT} is TEXT if the remedy
-// has no argument.
+// adviceByAction maps each action that the API can suggest after an error to the default template
+// for the CLI's advice. A template is a phrase with one command in backquotes.
+//
+// A template can contain the placeholders {kind}, {name}, {noun}, {arg} and {flags}. {noun} is the
+// command group for the resource kind. {arg} is the action's argument, and {arg=TEXT} defaults to
+// TEXT if there is no argument. {flags} turns an argument of the form "a=1,b=2" into flags.
 var adviceByAction = map[argonv1.RemedyAction]string{
 	argonv1.RemedyAction_REMEDY_ACTION_LIST:                   "see `argon {noun} ls`",
 	argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS:         "see `argon snapshot ls {name}`",
@@ -72,8 +74,7 @@ type adviceKey struct {
 	kind, argument string
 }
 
-// adviceExceptions holds the templates of the suggested commands that differ from the default in
-// adviceByAction.
+// adviceExceptions holds the advice templates that override the defaults in adviceByAction.
 var adviceExceptions = map[adviceKey]string{
 	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}:        "see `argon snapshot ls --machine {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:                  "see `argon status`",
@@ -110,14 +111,15 @@ var adviceExceptions = map[adviceKey]string{
 	{action: argonv1.RemedyAction_REMEDY_ACTION_SET_CPU_LEVEL, argument: "auto"}:        "`argon cluster set --cpu auto` selects the level common to all servers",
 }
 
-// nounByKind has the command groups that are not named after their kind.
+// nounByKind maps a resource kind to its CLI command group, for the kinds where the two names
+// differ.
 var nounByKind = map[string]string{"rule": "firewall"}
 
 // placeholder matches {KEY} or {KEY=DEFAULT} in a template.
 var placeholder = regexp.MustCompile(`\{[^}]+\}`)
 
-// describeRemedies returns the text to append to an error or a warning, or "" if this version knows
-// none of the actions.
+// describeRemedies formats the actions that the server suggests, as text to append to an error or a
+// warning. It returns "" if this CLI version recognizes none of the actions.
 func describeRemedies(remedies []*argonv1.Remedy) string {
 	var parts []string
 	for _, r := range remedies {
@@ -131,8 +133,9 @@ func describeRemedies(remedies []*argonv1.Remedy) string {
 	return ": " + strings.Join(parts, ", or ")
 }
 
-// RenderRemedy returns a phrase that suggests the command for a remedy, or "" for an unknown action.
-// Values that the user has to choose appear as upper-case placeholders.
+// RenderRemedy returns a phrase with the CLI command for an action that the server suggests. It
+// returns "" for an unknown action. Values that the user has to choose appear as upper-case
+// placeholders.
 func RenderRemedy(r *argonv1.Remedy) string {
 	template := cmp.Or(
 		adviceExceptions[adviceKey{action: r.GetAction(), argument: r.GetArgument()}],

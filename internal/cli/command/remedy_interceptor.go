@@ -10,13 +10,16 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// RenderHint returns the text of a hint, followed by the commands for its remedies.
+// RenderHint returns the warning text in h, followed by the CLI commands for the actions that the
+// server suggests.
 func RenderHint(h *argonv1.Hint) string {
 	return h.GetText() + describeRemedies(h.GetRemedies())
 }
 
-// HintInterceptor is a client interceptor that replaces the text of each hint in a response with
-// the result of [RenderHint], and removes the hint. Commands can then print any field as it is.
+// HintInterceptor is a client interceptor that appends suggested commands to the warnings in API
+// responses. Each hint in a response identifies a string field and the actions to suggest. The
+// interceptor replaces that string with the result of [RenderHint] and removes the hint. Commands
+// can then print any field without further processing.
 type HintInterceptor struct{}
 
 // WrapUnary implements [connect.Interceptor].
@@ -58,7 +61,8 @@ func renderResponse(res any) {
 	}
 }
 
-// renderHints applies the hints of m, and those of the enclosing messages, to the strings in m.
+// renderHints appends suggested commands to each string field in m that matches a hint. It uses
+// both the hints in m and the hints of the messages that enclose m.
 func renderHints(m protoreflect.Message, enclosing []*argonv1.Hint) {
 	hints := enclosing
 	if own, ok := m.Interface().(interface{ GetHints() []*argonv1.Hint }); ok {

@@ -48,8 +48,8 @@ func Ask(ctx context.Context, sess *session.Session, c Flag, lines []string, wor
 // maxLineBytes is the maximum length of an input line.
 const maxLineBytes = 4096
 
-// ReadLine reads one line and trims the surrounding whitespace. It returns early if ctx is done, in
-// which case the pending read ends only with the process.
+// ReadLine reads one line and trims the surrounding whitespace. It returns early if ctx is done. In
+// that case the blocked read stays pending until the process exits.
 func ReadLine(ctx context.Context, r io.Reader) (string, error) {
 	type answer struct {
 		line string

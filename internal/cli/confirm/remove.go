@@ -11,9 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// Remove deletes a resource by calling the "remove" function. If the server refuses because other
-// data would be lost, Remove lists that data and asks the user to confirm by typing the name. It
-// then calls the function again, accepting exactly the losses that were shown.
+// Remove deletes a resource by calling the "remove" function. The server may refuse because other
+// data would be lost. Remove then lists that data and asks the user to confirm by typing the
+// resource's name. After confirmation it calls the function again, and permits the loss of only the
+// listed data.
 func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name string, remove func(accepted []string) error) error {
 	var accepted []string
 	for {
@@ -39,8 +40,8 @@ func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name strin
 	}
 }
 
-// ExplainProtection extends an error about deletion protection with the command that disables the
-// protection. It returns other errors unchanged.
+// ExplainProtection adds advice to an error that was caused by deletion protection. The advice
+// names the command that disables the protection. Other errors are returned unchanged.
 func ExplainProtection(err error) error {
 	detail := client.DetailOf(err)
 	if detail.GetReason() != argonv1.ErrorReason_ERROR_REASON_PROTECTED {

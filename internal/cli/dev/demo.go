@@ -63,7 +63,7 @@ every acknowledged write. The exit code is 0 only if all checks pass.
 	return cmd
 }
 
-// demo holds the state of one demo run, which each step passes to the following steps.
+// demo holds the state that the steps of one demo run share.
 type demo struct {
 	*session.Session
 	servers int
@@ -71,8 +71,8 @@ type demo struct {
 	app     string
 
 	cluster *devcluster.Cluster
-	// home is the server that initially runs the machine and is later killed. observer is a
-	// surviving server, to which the demo sends all requests.
+	// home is the server that initially runs the demo's machine and is later killed. The "observer"
+	// server stays up, and the demo sends all requests to it.
 	home, observer *devcluster.Server
 	api            *client.Client // client of observer
 	watch          *countWatch
@@ -265,8 +265,9 @@ func (d *demo) countAgain(ctx context.Context) (string, error) {
 	return fmt.Sprintf("it reported %d, %.2fs after the kill", again.Count, d.Now().Sub(d.killed).Seconds()), nil
 }
 
-// verifyNoLostWrites compares two values of the guest's counter: the highest that it reported
-// before its server was killed, and the one that it found on its disk after restarting.
+// verifyNoLostWrites compares two values of the guest's counter. The first is the highest value
+// that the guest reported before its server was killed. The second is the value that the guest
+// found on its disk after restarting.
 func (d *demo) verifyNoLostWrites(ctx context.Context) (string, error) {
 	now, err := d.watch.until(ctx, func(r counter.Report) bool { return r.Boot != d.firstBoot })
 	if err != nil {

@@ -105,7 +105,7 @@ func (w *countWatch) until(ctx context.Context, want func(counter.Report) bool) 
 	}
 }
 
-// highest returns the highest count reported during a boot.
+// highest returns the highest counter value that the guest reported under the given boot ID.
 func (w *countWatch) highest(boot string) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()

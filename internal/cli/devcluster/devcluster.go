@@ -39,11 +39,12 @@ type Options struct {
 	IPv6 bool
 	// DataLink sends volume data over a separate link, eth1. It requires Netns.
 	DataLink bool
-	// Disk is the size in bytes of a separate file system for each server, on which tests can
-	// simulate a full disk or a power loss. Zero means none. It requires root.
+	// Disk, if nonzero, gives each server a separate file system of this size in bytes. Tests can
+	// simulate a full disk or a power loss on that file system. It requires root.
 	Disk int64
-	// VolumeDisk is the size in bytes of a separate disk for each server's volumes, which tests can
-	// make hang or fail. Zero means none. It cannot be combined with Disk, and requires root.
+	// VolumeDisk, if nonzero, gives each server a separate disk of this size in bytes for its
+	// volumes. Tests can cause that disk to hang or fail. VolumeDisk cannot be combined with Disk,
+	// and requires root.
 	VolumeDisk int64
 	// CatalogDisk puts each voter's etcd data on a separate disk, which tests can make hang. It
 	// cannot be combined with Unformed, and requires root.

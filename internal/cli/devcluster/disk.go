@@ -52,10 +52,10 @@ func format(ctx context.Context, disk, dir string, size int64) error {
 	return mount(ctx, disk, dir)
 }
 
-// reboot generates a new boot ID.
+// reboot generates a new simulated boot ID for the server.
 func (s *Server) reboot() error {
-	// Overwrite the file in place, because it is bind-mounted in namespaces that may still have
-	// processes.
+	// Overwrite the boot ID file in place instead of replacing it. The file is bind-mounted in
+	// mount namespaces that may still have processes.
 	return os.WriteFile(s.bootPath(), []byte(uuid.NewString()+"\n"), 0o600)
 }
 
@@ -135,9 +135,9 @@ func mounted(path string) bool {
 	return unix.Stat(path, &dir) == nil && unix.Stat(filepath.Dir(path), &parent) == nil && dir.Dev != parent.Dev
 }
 
-// ownDisk is the shell script that starts a server in a private mount namespace, if the server has
-// its own disk. The script unmounts the other servers' disks in that namespace, because the
-// inherited mounts would keep their loop devices busy forever.
+// ownDisk is the shell script that starts a server that has its own disk. It runs in a private
+// mount namespace, which inherits the mounts of the other servers' disks. The script unmounts those
+// disks, because they would otherwise keep their loop devices busy forever.
 const ownDisk = `
 boot=$1 dir=$2
 shift 2
@@ -159,7 +159,8 @@ func (c *Cluster) PowerCut(ctx context.Context, servers ...*Server) error {
 	if c.state.Disk == 0 {
 		return errors.New("dev cluster: cannot simulate a power loss: the cluster was started without a separate file system for each server (Options.Disk)")
 	}
-	// Run each step on all servers before the next, so that no server sees another one fail.
+	// Finish each step on all servers before starting the next step, so that no server sees another
+	// server fail.
 	for _, step := range []struct {
 		what string
 		do   func(*Server) error

@@ -63,7 +63,8 @@ func withDisks(t *testing.T, n int) *Cluster {
 
 func bootSeen(s *Server) string { return filepath.Join(filepath.Dir(s.Dir), "boot-of-"+s.Name) }
 
-// bootWriter starts the writer, waits until it has written, and returns the boot ID that it saw.
+// bootWriter starts the stub server script and waits until the script has written its files. It
+// returns the boot ID that the script saw.
 func bootWriter(t *testing.T, s *Server) string {
 	t.Helper()
 	_ = os.Remove(bootSeen(s))

@@ -7,11 +7,12 @@ import (
 	"path/filepath"
 )
 
-// With Options.VolumeDisk, each server's volumes are on a separate disk: a file system in a file on
-// a second file system. Freezing the upper file system makes the volumes' file system hang.
-// Freezing the lower one makes their block device hang.
+// With Options.VolumeDisk, each server's volumes are on a separate simulated disk that consists of
+// two file systems. The upper file system holds the volumes, and its image file is stored on the
+// lower file system. Freezing the upper one simulates a hung file system. Freezing the lower one
+// simulates a hung block device.
 
-// Hang selects the layer of a disk that hangs.
+// Hang selects which part of a simulated disk hangs: the file system or the block device.
 type Hang string
 
 // These constants select the storage layer that hangs: the file system or the block device. The

@@ -15,12 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These constants define the addresses in a cluster's namespaces. All clusters can use the same
-// ones, because they are isolated from each other.
+// These constants define the addresses in a dev cluster's network namespaces. All clusters can use
+// the same addresses, because the clusters are isolated from each other.
 //
-// In the main network, server addresses start with netnsPrefix or netnsPrefix6, and clients use
-// outsideAddress and outsideAddress6 in the bridge's namespace. In the second network, clients use
-// LANAddress and LANAddress6 on LANDevice, and each server is connected through its LANBridge.
+// A cluster has two networks. In the main network, server addresses start with netnsPrefix or
+// netnsPrefix6. Clients use outsideAddress and outsideAddress6, in the namespace that holds the
+// bridge. In the second network, clients use LANAddress and LANAddress6 on LANDevice, and each
+// server is connected through its LANBridge.
 const (
 	netnsPrefix     = "10.90.0."
 	netnsPrefix6    = "fd90::"
@@ -34,7 +35,8 @@ const (
 	LANBridge       = "br0"
 	// mainBridge is the switch of the main network.
 	mainBridge = "bridge0"
-	// lanEnd is the suffix that turns a server's name into the name of the veth peer of its eth1.
+	// lanEnd is appended to a server's name to form the name of the veth peer of that server's
+	// eth1.
 	lanEnd = "-lan"
 	// blackholeMAC is an unused MAC address. Packets sent to it are dropped silently, as on a
 	// broken path.
@@ -46,7 +48,7 @@ const (
 // after the servers. Nothing is created in the host's namespace.
 type network struct{ id string }
 
-// outside returns the name of the namespace with the bridge.
+// outside returns the name of the network namespace that holds the bridge between the servers.
 func (n *network) outside() string { return n.namespace("net") }
 
 func (n *network) namespace(server string) string { return "argon-" + n.id + "-" + server }
@@ -185,7 +187,8 @@ func (n *network) in(namespace string, f func() error) error {
 	return <-done
 }
 
-// DialContext connects from the clients' network. The address must be numeric.
+// DialContext connects to an address from the network in which the dev cluster's clients run. The
+// address must be numeric.
 func (c *Cluster) DialContext(ctx context.Context, protocol, address string) (conn net.Conn, err error) {
 	err = c.AtClients(func() (err error) {
 		conn, err = (&net.Dialer{}).DialContext(ctx, protocol, address)
@@ -194,8 +197,9 @@ func (c *Cluster) DialContext(ctx context.Context, protocol, address string) (co
 	return conn, err
 }
 
-// AtClients runs f in the clients' network, which is the host's or, with namespaces, the bridge's
-// namespace. Sockets that f creates stay in that network.
+// AtClients runs f in the network from which clients reach the dev cluster. That is the host's
+// network, unless the servers have network namespaces. In that case it is the namespace that holds
+// the bridge. Sockets that f creates stay in that network.
 func (c *Cluster) AtClients(f func() error) error {
 	if c.network == nil {
 		return f()
@@ -207,7 +211,8 @@ func (c *Cluster) AtClients(f func() error) error {
 // network namespace from which clients outside the cluster connect.
 func (s *Server) LANCable() string { return s.Name + lanEnd }
 
-// Outside returns the command prefix that runs a command in the clients' network.
+// Outside returns the prefix to put before a shell command so that the command runs in the network
+// from which clients reach the dev cluster.
 func (c *Cluster) Outside() string {
 	if c.network == nil {
 		return ""

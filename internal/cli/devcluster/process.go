@@ -85,8 +85,8 @@ func readProcess(pid int, mark string) (process, bool) {
 	if p.state, p.parent, ok = parseStat(stat); !ok || p.state == 'Z' || p.state == 'X' {
 		return process{}, false
 	}
-	// The environment of other users' processes is unreadable, but those are not part of the
-	// server.
+	// Ignore the error. The environment of another user's process is unreadable, but such a process
+	// is not part of the server.
 	environ, _ := os.ReadFile(filepath.Join(dir, "environ"))
 	p.marked = slices.Contains(strings.Split(string(environ), "\x00"), markEnv+"="+mark)
 	cmdline, _ := os.ReadFile(filepath.Join(dir, "cmdline"))
@@ -94,8 +94,8 @@ func readProcess(pid int, mark string) (process, bool) {
 	return p, true
 }
 
-// parseStat extracts the state and parent PID from /proc/PID/stat. The preceding command name may
-// contain anything, including parentheses.
+// parseStat extracts the state and the parent PID from /proc/PID/stat. These fields follow the
+// command name, which may contain any character, including parentheses.
 func parseStat(stat []byte) (state byte, parent int, ok bool) {
 	_, after, found := bytes.Cut(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" "))
 	fields := bytes.Fields(after)
@@ -207,12 +207,13 @@ func waitExited(ctx context.Context, p unix.PollFd) error {
 	}
 }
 
-// supervisorHeadStart is how long the supervisor runs before the other processes are resumed.
+// supervisorHeadStart is the delay between resuming a paused server's supervisor and resuming its
+// other processes.
 const supervisorHeadStart = 50 * time.Millisecond
 
-// thaw resumes all processes of a server, starting with the supervisor. On a real host that wakes
-// from suspension, all processes resume together and the supervisor's fencing timer has already
-// expired. Here, signals are sent one at a time, so unless the supervisor resumes first, a guest
+// thaw resumes all processes of a paused server, starting with the supervisor. This mimics a real
+// host that wakes from suspension, where the supervisor resumes together with the guests and finds
+// its fencing timer expired. Signals can only be sent one at a time, so in any other order a guest
 // could run while the supervisor is still stopped.
 func thaw(mark string) error {
 	found, err := processesOf(mark)
@@ -237,8 +238,9 @@ func signal(p process, mark string, s unix.Signal) error {
 		return nil // The process is gone.
 	}
 	defer func() { _ = handle.Release() }()
-	// Check the process again now that the handle pins it. If the PID is reused after this point,
-	// the handle still refers to the exited process, so the signal cannot reach the new one.
+	// The process handle now identifies one specific process, so check again that it is the
+	// expected process. If the PID is reused later, the handle still refers to the old process, and
+	// the signal cannot reach the new one.
 	if now, ok := readProcess(p.pid, mark); !ok || now.marked != p.marked {
 		return nil
 	}

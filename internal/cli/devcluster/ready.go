@@ -57,8 +57,8 @@ func (s *Server) lastLogLine() string {
 	return lines[len(lines)-1]
 }
 
-// WaitReady waits until every server reports that it is ready, sees all others alive, and sees the
-// expected number of voters.
+// WaitReady waits until every server reports that it is ready, that all other servers are alive,
+// and that the cluster has the expected number of voters.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()

@@ -25,8 +25,8 @@ type Server struct {
 	cluster *Cluster
 
 	mu sync.Mutex
-	// exited is closed once the server's supervisor has exited and this process has reaped it. It
-	// is nil if another process started the server.
+	// exited is closed once the server's supervisor has exited and the current process has reaped
+	// it. The channel is nil if another process started the server.
 	exited chan struct{}
 }
 
@@ -111,7 +111,8 @@ func (s *Server) Kill(ctx context.Context, parts ...Part) error {
 	return nil
 }
 
-// reap waits for the supervisor to exit if this process is its parent.
+// reap waits for the server's supervisor to exit, if the supervisor is a child of the current
+// process.
 func (s *Server) reap() {
 	s.mu.Lock()
 	exited := s.exited

@@ -167,16 +167,16 @@ func makeDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// firstPort to lastPort is the range of a server's default ports. The last three ports are for the
-// apps' etcd and for messaging.
+// firstPort and lastPort bound the range of a server's default ports. The last three ports are for
+// the app etcd and for messaging.
 const (
 	firstPort = 7440
 	lastPort  = 7446
 )
 
-// freeLoopback finds a loopback prefix, such as "127.83.12.", in which no server port is in use on
-// the first few addresses. Each cluster gets its own prefix, so that several can run at once on the
-// standard ports.
+// freeLoopback finds an unused loopback address prefix, such as "127.83.12.". A prefix counts as
+// unused if the server ports are free on its first few addresses. Each cluster gets its own prefix,
+// so that several clusters can run at once on the standard ports.
 func freeLoopback(servers int) (string, error) {
 	for range 64 {
 		prefix := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256))

@@ -86,8 +86,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-// changeCommand makes cmd modify a server's disks by calling the "change" function, and then list
-// those disks.
+// changeCommand sets the run function of cmd. That function calls "change" to modify a server's
+// disks, and then lists those disks.
 func changeCommand(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	cmd.Args, cmd.ValidArgsFunction = command.Takes(strings.Fields(cmd.Use)[1:]...), completion.Args(sess, completion.ServerNames)

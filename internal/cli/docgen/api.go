@@ -101,7 +101,8 @@ func permission(m protoreflect.MethodDescriptor) string {
 	return fmt.Sprintf("%s: %s (%s)", p.GetResource(), words(p.GetVerb()), words(p.GetAudience()))
 }
 
-// writeTypes writes messages, with the types nested in them, and then enums.
+// writeTypes writes the documentation for each message and its nested types, followed by the
+// documentation for the enums.
 func writeTypes(b *strings.Builder, messages protoreflect.MessageDescriptors, enums protoreflect.EnumDescriptors) {
 	for m := range each(messages) {
 		if m.IsMapEntry() {
@@ -149,7 +150,8 @@ func fieldType(f protoreflect.FieldDescriptor) string {
 	return name
 }
 
-// displayName omits the package from the names of the public API.
+// displayName returns the name to show for a protobuf descriptor. It omits the package name if the
+// descriptor belongs to the public API.
 func displayName(d protoreflect.Descriptor) string {
 	return strings.TrimPrefix(string(d.FullName()), "argon.v1.")
 }

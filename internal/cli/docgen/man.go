@@ -70,8 +70,9 @@ func manPage(cmd *cobra.Command) string {
 	return b.String()
 }
 
-// roffEscapes maps characters to their roff escapes. Unescaped, these characters would be
-// interpreted or typeset by roff, and a command copied from a man page would not work in a shell.
+// roffEscapes maps special characters to their roff escapes. Without escaping, roff would interpret
+// these characters or replace them with typographic ones. A command copied from a man page would
+// then not work in a shell.
 var roffEscapes = map[rune]string{'\\': `\e`, '-': `\-`, '\'': `\(aq`, '`': `\(ga`, '~': `\(ti`, '^': `\(ha`}
 
 // roff escapes plain text for a man page.

@@ -30,9 +30,9 @@ func (e *listEdit) addFlags(cmd *cobra.Command, name, entries string) {
 
 func (e *listEdit) given() bool { return len(e.add)+len(e.remove) > 0 }
 
-// apply returns the edited list. It rejects an edit that starts from or ends with an empty list. An
-// empty list matches everything, so adding the first entry would narrow the rule and removing the
-// last would widen it.
+// apply returns the edited list of a firewall rule. It rejects the edit if the list is empty before
+// or afterwards. An empty list matches everything, so adding the first entry would narrow the rule
+// and removing the last entry would widen it.
 func (e *listEdit) apply(list []string) ([]string, error) {
 	if len(list) == 0 {
 		return nil, fmt.Errorf("the rule has no --%s list and matches everything: set one with --%[1]s", e.name)
@@ -51,7 +51,8 @@ func (e *listEdit) apply(list []string) ([]string, error) {
 	return list, nil
 }
 
-// entrySpellings returns the ways to write an entry: a single address may omit its prefix length.
+// entrySpellings returns the equivalent spellings of an entry in a firewall rule's list. A single
+// IP address can be written with or without its prefix length.
 func entrySpellings(entry string) []string {
 	if p, err := netip.ParsePrefix(entry); err == nil && p.IsSingleIP() {
 		return []string{entry, p.Addr().String()}
@@ -70,8 +71,9 @@ func (r *ruleEdits) add(cmd *cobra.Command) {
 
 func (r *ruleEdits) given() bool { return r.from.given() || r.to.given() || r.ports.given() }
 
-// complete reads the rule and adds its edited lists to req. It also sets the request's revision, so
-// that the request fails if the rule has changed since it was read.
+// complete reads the current firewall rule, applies the list edits, and stores the resulting lists
+// in req. It also sets the request's revision, so that the request fails if the rule has changed
+// since it was read.
 func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1.SetFirewallRuleRequest) error {
 	if !r.given() {
 		return nil

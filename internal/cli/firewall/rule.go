@@ -115,7 +115,7 @@ func formatAction(s *argonv1.FirewallRuleSpec) string {
 	return record.FormatEnum(s.GetAction()) + " in"
 }
 
-// portRangeTexts formats port ranges as --port takes them.
+// portRangeTexts formats port ranges in the syntax that the --port flag accepts.
 func portRangeTexts(ports []*argonv1.PortRange) (list []string) {
 	for _, p := range ports {
 		text := fmt.Sprint(p.GetFirst())

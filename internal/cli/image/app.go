@@ -30,9 +30,9 @@ func FileSource(path string) string {
 	return "." + string(filepath.Separator) + filepath.Clean(path)
 }
 
-// ResolveApp returns the name of the cluster image for source. If the cluster has no such image,
-// ResolveApp first imports it from a local file or a registry. The second result is the same name
-// if the image was imported, and is empty otherwise.
+// ResolveApp returns the name of the cluster's image for the given source, which is an image name,
+// a local file or a registry reference. If the cluster has no such image, ResolveApp imports it
+// first. The second result repeats the name if the image was imported, and is empty otherwise.
 func ResolveApp(ctx context.Context, sess *session.Session, c *client.Client, source, app string) (name, imported string, err error) {
 	return ImportApp(ctx, sess, c, image.App, source, app)
 }
@@ -65,10 +65,10 @@ func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, for
 	return name, name, err
 }
 
-// findImage looks up source among the cluster's images and returns the matching image's name. If
-// there is no match, the second result says what to import, which is normally source itself. For a
-// machine's disk, it is the cluster's container image of that source if one exists, because the
-// disk is built from that image.
+// findImage looks up source among the cluster's images and returns the name of the matching image.
+// If there is no match, the result "from" says where to import the image from. That is normally
+// source itself. However, a machine's disk is built from the cluster's container image for that
+// source, if such an image exists.
 func findImage(list []*argonv1.Image, format image.Format, source string) (name, from string) {
 	from = source
 	for _, i := range list {

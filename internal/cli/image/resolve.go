@@ -20,8 +20,8 @@ import (
 // slash.
 func isImageSource(image string) bool { return strings.Contains(image, "/") }
 
-// Resolve returns the name of the image that --image refers to. A file is imported first. For a
-// URL, see MachineService.CreateMachineFromUrl.
+// Resolve returns the name of the image that --image refers to. If the value is a file, Resolve
+// imports the file first. URLs are handled by MachineService.CreateMachineFromUrl.
 func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image string) (string, error) {
 	if !isImageSource(image) {
 		return image, nil
@@ -58,8 +58,8 @@ func importNamed(ctx context.Context, sess *session.Session, c *client.Client, h
 	return imported.GetMeta().GetName(), nil
 }
 
-// ConflictHint returns the advice to print when an image name is already taken, and that name was
-// derived from the file or URL given with --image.
+// ConflictHint returns the advice to print when the image name that was derived from an --image
+// file or URL is already taken.
 func ConflictHint(name string) string {
 	return fmt.Sprintf("use it with --image %s, or import this one under another name with `argon image import`", name)
 }

@@ -59,7 +59,7 @@ func console(ctx context.Context, sess *session.Session, c *client.Client, name 
 		return err
 	}
 	defer restore()
-	// A terminal read cannot be interrupted, so this goroutine ends with the process.
+	// A terminal read cannot be interrupted, so this goroutine runs until the process exits.
 	go forwardInput(k, sess.In, cancel)
 	if waits {
 		if err := k.await(ctx); err != nil {
@@ -87,8 +87,8 @@ func printRetainedLog(ctx context.Context, sess *session.Session, c *client.Clie
 	return err == nil
 }
 
-// rawTerminal puts the terminal, if there is one, in raw mode so that every key reaches the
-// machine.
+// rawTerminal puts the terminal, if there is one, in raw mode so that every keystroke is sent to
+// the machine.
 func rawTerminal(sess *session.Session, connected bool) (restore func(), err error) {
 	f, ok := sess.In.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {

@@ -37,15 +37,15 @@ type consoleLink struct {
 }
 
 const (
-	// shownSize is the number of output bytes that are kept to find the resume position after a
-	// reconnect.
+	// shownSize is how many bytes of recent console output are kept. After a reconnect, these bytes
+	// identify the position at which to resume.
 	shownSize = 4 << 10
 	// reconnectTimeout bounds reconnection attempts. A machine whose server fails restarts on
 	// another server within this time.
 	reconnectTimeout = time.Minute
 )
 
-// open connects to the console. Any error comes from the server.
+// open connects to the machine's console. If that fails, it returns the error that the server sent.
 func (k *consoleLink) open(ctx context.Context) error {
 	stream := k.client.Machines.Console(ctx)
 	if err := stream.Send(&argonv1.ConsoleRequest{Name: k.name, Shown: k.shown}); err != nil {
@@ -126,9 +126,9 @@ func (k *consoleLink) copyOutput() error {
 	}
 }
 
-// reconnect reopens an ended connection and reports whether it succeeded. It returns false at once
-// if no output was ever received, and stops trying if the machine's desired state is no longer
-// running.
+// reconnect reopens the console connection after it has ended, and reports whether it succeeded. It
+// returns false immediately if no console output was ever received. It also gives up when the
+// machine's desired state is no longer "running".
 func (k *consoleLink) reconnect(ctx context.Context) bool {
 	if len(k.shown) == 0 {
 		return false

@@ -74,8 +74,8 @@ networks (see "argon network"), or --network user to join none.`,
 	return cmd
 }
 
-// showNew prints a newly created machine. Unless the machine was created stopped, it first waits
-// until it runs.
+// showNew prints a newly created machine. It first waits for the machine to run, unless the machine
+// was created in the stopped state.
 func showNew(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.MachineView, stopped bool, wait cliflag.Wait, f output.Format) error {
 	if stopped {
 		return printMachine(sess, f, v)
@@ -195,8 +195,8 @@ func createFromURL(ctx context.Context, sess *session.Session, c *client.Client,
 	return res, nil
 }
 
-// explainImageError prefixes an error about an image's URL or name with the command's name, and
-// adds advice if the name is taken.
+// explainImageError improves an error about an image's URL or name. It adds the command's name as a
+// prefix, and adds advice if the image name is taken.
 func explainImageError(err error) error {
 	detail := client.DetailOf(err)
 	switch reason := detail.GetReason(); {

@@ -33,8 +33,8 @@ has a floppy drive only if a floppy is inserted when it starts.`, func(req *argo
 	})
 }
 
-// driveCommand returns the command group for a removable drive. The "put" function sets the image
-// in the request; an empty image ejects the medium.
+// driveCommand returns the command group for a removable drive. The "put" function stores an image
+// name in the request. An empty name ejects the medium.
 func driveCommand(sess *session.Session, medium, long string, put func(req *argonv1.SetMachineRequest, image string)) *cobra.Command {
 	name := strings.ToLower(medium)
 	insert := &cobra.Command{
@@ -51,8 +51,9 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 	return command.Group(name, "Manage the "+medium+" in a machine's drive", insert.Example+"\n"+eject.Example, insert, eject)
 }
 
-// setRunUpdate makes cmd update the machine named by its first argument. The "fill" function
-// populates the request, and receives the command's second argument, if any.
+// setRunUpdate sets the run function of cmd so that it updates the machine named by the command's
+// first argument. The "fill" function populates the update request. It receives the command's
+// second argument, if there is one.
 func setRunUpdate(sess *session.Session, cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
 	f := cliflag.AddFormat(cmd)
 	cmd.ValidArgsFunction = completion.Args(sess, completion.MachineNames)

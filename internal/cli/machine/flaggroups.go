@@ -18,8 +18,8 @@ var flagGroups = []command.FlagGroup{
 	{Title: "Lifecycle and labels", Flags: []string{"stopped", "stop-timeout", "deletion-protection", "label"}},
 }
 
-// runFlagGroups are the flag headings in the help of `argon machine run`. In that command, --user
-// is not a cloud-init flag.
+// runFlagGroups are the flag headings in the help of `argon machine run`. That command needs its
+// own headings because its --user flag does not belong under cloud-init.
 var runFlagGroups = append([]command.FlagGroup{
 	{Title: "Container", Flags: []string{"image", "user", "workdir", "env", "env-secret", "secret"}},
 }, flagGroups...)

@@ -26,7 +26,7 @@ type modelFlags struct {
 	overrides []modelFlag
 }
 
-// modelFlag is the flag for one field of a hardware model.
+// modelFlag is the flag for one field of a machine's virtual hardware configuration.
 type modelFlag struct {
 	flag, path, usage string
 	known             []string

@@ -108,8 +108,8 @@ func Columns(sess *session.Session) []output.Column[*argonv1.MachineView] {
 	}
 }
 
-// activeValue shows a hardware value of the running guest, followed by the value for its next start
-// if that differs.
+// activeValue formats one hardware setting of a machine. It shows the value that the running guest
+// uses. If a different value will apply at the next start, it shows that value too.
 func activeValue[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T, wanted T, show func(T) string) output.Cell {
 	has := v.GetMachine().GetAssignment().GetActiveHardware()
 	if len(v.GetPendingRestart()) == 0 || has == nil || of(has) == wanted {

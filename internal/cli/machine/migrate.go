@@ -97,8 +97,8 @@ func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineVie
 	return v, err
 }
 
-// migrationWaitDone is called after a migration has ended, and reports whether the command can stop
-// waiting. It returns an error if the outcome is not the requested one.
+// migrationWaitDone reports whether a command can stop waiting for a migration that has ended. It
+// returns an error if the migration did not have the outcome that the user requested.
 func migrationWaitDone(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
 	name, last := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetLastMigration()
 	switch moved := last.GetFailure() == ""; {
@@ -113,8 +113,8 @@ func migrationWaitDone(v *argonv1.MachineView, id string, cancel bool) (bool, er
 	}
 }
 
-// settled reports whether a migrated machine has resumed on its new server, or will never resume
-// because the machine was stopped or that server failed.
+// settled reports whether a migrated machine has resumed on its new server. It also returns true if
+// the machine will never resume there, because the machine was stopped or the new server failed.
 func settled(m *argonv1.Machine) bool {
 	return m.GetAssignment().GetLastMigration().GetResumed() != nil || !record.ToRun(m) || !record.Running(m)
 }

@@ -54,7 +54,8 @@ func (f *p2vFlags) sourceHost() p2v.Host {
 	return p2v.Host{Shell: append(words, "sh", "-s")}
 }
 
-// p2vDisk is a disk of the source host and its target volume, which is attached locally at uri.
+// p2vDisk pairs a disk of the host being imported with the volume to which it is copied. The volume
+// is attached locally at the address in the uri field.
 type p2vDisk struct {
 	disk, volume, uri string
 	about             p2v.HostInfo
@@ -129,8 +130,8 @@ func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMach
 	return all, nil
 }
 
-// awaitDetached waits up to 30 seconds for volumes to be detached. It returns nil on timeout,
-// because the caller's next API call reports a volume that is still attached.
+// awaitDetached waits up to 30 seconds for volumes to be detached. A timeout is not an error here,
+// because the caller's next API call will report any volume that is still attached.
 func awaitDetached(ctx context.Context, c *client.Client, volumes []string) error {
 	for end := time.Now().Add(30 * time.Second); len(volumes) > 0 && time.Now().Before(end); {
 		res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: volumes[0]})
@@ -146,7 +147,8 @@ func awaitDetached(ctx context.Context, c *client.Client, volumes []string) erro
 	return nil
 }
 
-// copyHost makes one pass over all disks, and prints the host's actual or expected downtime.
+// copyHost runs one copy pass over all disks of the host being imported. It then prints the host's
+// actual or expected downtime.
 func copyHost(ctx context.Context, sess *session.Session, f *p2vFlags, all []p2vDisk) error {
 	began := time.Now()
 	if f.last && f.stop != "" {
@@ -175,8 +177,8 @@ func copyHost(ctx context.Context, sess *session.Session, f *p2vFlags, all []p2v
 // name. The import overwrites an existing volume only if it has this label.
 const p2vLabel = "absorbed"
 
-// ensureVolume creates the target volume unless an earlier pass did. Its size is rounded up to
-// whole MiB.
+// ensureVolume creates the volume to which a disk is copied, unless an earlier pass of the P2V
+// import has created it. The volume's size is rounded up to whole MiB.
 func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argonv1.CreateMachineRequest) error {
 	const mib = 1 << 20
 	size := (uint64(one.about.Size) + mib - 1) / mib * mib

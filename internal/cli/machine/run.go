@@ -104,8 +104,8 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	_ = f.MarkHidden("firmware") // the disk is built for one firmware
 }
 
-// request builds the request from the flags. Its image is the source that the user gave, which has
-// not been imported yet.
+// request builds the CreateMachineRequest from the flags. The request's image field holds the image
+// source exactly as the user gave it. That image has not been imported yet.
 func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMachineRequest, error) {
 	own := args
 	if at := cmd.ArgsLenAtDash(); at >= 0 {

@@ -75,7 +75,8 @@ func ListenForViewer(ctx context.Context, at string) (net.Listener, string, erro
 		host, port, _ := net.SplitHostPort(ln.Addr().String())
 		return ln, fmt.Sprintf("vncviewer %s::%s", host, port), nil
 	}
-	// Create the socket in a private directory, and link it to its final path once its mode is set.
+	// Create the socket in a private directory and restrict its permissions there. Only then link
+	// the socket to its final path.
 	dir, err := os.MkdirTemp(filepath.Dir(at), ".vnc-")
 	if err != nil {
 		return nil, "", err

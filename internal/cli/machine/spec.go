@@ -83,7 +83,8 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	completion.Words(cmd, "on-failure", "restart", "resume", "stay")
 }
 
-// specField maps a flag to the field mask path of the spec field that it sets.
+// specField pairs a flag with the MachineSpec field that the flag sets. The field is identified by
+// its field mask path.
 type specField struct {
 	flag, path string
 	put        func(*argonv1.MachineSpec) error
@@ -147,7 +148,8 @@ func (s *specFlags) fields() []specField {
 	}...)
 }
 
-// read returns a spec with the flags that were given, and the mask of those fields.
+// read returns a MachineSpec that holds the values of the flags that the user gave. It also returns
+// a field mask that lists the fields that were set.
 func (s *specFlags) read(cmd *cobra.Command) (*argonv1.MachineSpec, *fieldmaskpb.FieldMask, error) {
 	spec, given := &argonv1.MachineSpec{Limits: &argonv1.Limits{}, Model: &argonv1.Model{}}, &fieldmaskpb.FieldMask{}
 	for _, f := range s.fields() {

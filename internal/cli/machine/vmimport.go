@@ -26,7 +26,8 @@ import (
 
 // This file applies an imported machine's original settings, unless flags override them.
 
-// importFiles creates a machine from the VM files of any supported virtualization product.
+// importFiles creates a machine from the files of a VM that comes from any supported virtualization
+// product.
 func importFiles(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
 	if format != "" || slices.ContainsFunc(paths, isStream) {
 		return importStreams(ctx, sess, c, req, format, paths)
@@ -71,14 +72,14 @@ func importStreams(ctx context.Context, sess *session.Session, c *client.Client,
 	return importMachine(ctx, sess, c, req, disks)
 }
 
-// subnet is a subnet of a network. The prefix is invalid if the network has none.
+// subnet is the IP subnet of a cluster network. Its prefix is invalid if the network has no subnet.
 type subnet struct {
 	network string
 	netip.Prefix
 }
 
-// keepNICs carries the source's NIC addresses over to the new machine. It lists the cluster's
-// subnets, checks that the requested networks exist, and calls placeNICs.
+// keepNICs gives the new machine the NIC addresses of the VM or host that is being imported. It
+// lists the cluster's subnets, checks that the requested networks exist, and calls placeNICs.
 func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.MachineSpec, had []p2v.NIC) error {
 	if len(had) == 0 {
 		return nil
@@ -102,9 +103,9 @@ func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *a
 	return nil
 }
 
-// placeNICs copies the addresses of the imported source's NICs to the new machine's interfaces, in
-// order. If the machine has no interfaces yet, each NIC joins the network that contains its
-// address, and the first NIC falls back to the default network.
+// placeNICs copies the NIC addresses of the imported VM or host to the new machine's interfaces, in
+// order. If the machine has no interfaces yet, each NIC joins the network whose subnet contains the
+// NIC's address. If no subnet contains the first NIC's address, that NIC joins the default network.
 func placeNICs(s *argonv1.MachineSpec, had []p2v.NIC, subnets []subnet) (notes []string) {
 	if len(s.GetNetworks()) == 0 {
 		s.Networks = interfacesFor(had, subnets)
@@ -149,13 +150,15 @@ func interfacesFor(had []p2v.NIC, subnets []subnet) (list []*argonv1.NetworkInte
 	return list
 }
 
-// remoteConverter returns a converter that converts definitions on a server.
+// remoteConverter returns a converter that asks a server to convert another product's VM
+// definition.
 func remoteConverter(ctx context.Context, c *client.Client) vmimport.Converter {
 	return func(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
 		res, err := client.Call(ctx, c.Machines.ConvertMachineDefinition, req)
 		if client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_INVALID {
-			// Convert to a plain error. The CLI prints only the server's message for an API error,
-			// which would drop the file name that the caller adds.
+			// Convert the API error to a plain error. The caller wraps the error with the file
+			// name. For an API error, the CLI would print only the server's message and omit that
+			// file name.
 			return nil, errors.New(command.DescribeError(err))
 		}
 		return res, err

@@ -19,8 +19,8 @@ import (
 
 // This file waits for machines to reach their desired state.
 
-// waitGoal is the condition that a command waits for. The wait fails if the machine's desired state
-// changes, because the cluster then stops working towards the goal.
+// waitGoal is the machine state that a command waits for. The wait fails if the machine's desired
+// state changes, because the cluster then no longer tries to reach that state.
 type waitGoal struct {
 	Reached func(*argonv1.Machine) bool
 	desired argonv1.DesiredState
@@ -30,8 +30,8 @@ func UntilRunning() waitGoal {
 	return waitGoal{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
-// untilRestarted is like UntilRunning, but also requires the machine's assignment epoch to be
-// greater than the given epoch.
+// untilRestarted is like UntilRunning, but also waits until the machine has been assigned to a
+// server again. That is the case once its epoch is greater than the "placement" argument.
 func untilRestarted(placement uint64) waitGoal {
 	return waitGoal{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
@@ -85,11 +85,13 @@ type machineWait struct {
 	flags   cliflag.Wait
 	goal    waitGoal
 	started time.Time
-	// lastSeen summarizes the last observation, and changed is when it last changed.
+	// lastSeen summarizes the machine's most recently observed state. The "changed" field is the
+	// time at which that summary last changed.
 	lastSeen string
 	changed  time.Time
-	// failures counts consecutive failures. failingSince is when the latest failure was first
-	// observed, and failedAt is that failure's timestamp in the record.
+	// failures counts the machine's consecutive failures. failingSince is when the command first
+	// saw the latest failure. failedAt is the time of that failure according to the machine's
+	// record.
 	failures               int
 	failingSince, failedAt time.Time
 }
@@ -98,7 +100,8 @@ func newMachineWait(name string, flags cliflag.Wait, want waitGoal, now time.Tim
 	return &machineWait{name: name, flags: flags, goal: want, started: now, changed: now}
 }
 
-// evaluate reports whether the goal is reached, or returns an error if the wait has failed.
+// evaluate reports whether the machine has reached the state that the command is waiting for. It
+// returns an error if the wait has failed.
 func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool, err error) {
 	m := v.GetMachine()
 	if w.flags.NoWait || w.goal.Reached(m) {

@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// confirmNIC asks for confirmation if --bridge names a NIC instead of an existing bridge, because
-// the servers would then create bridges for that NIC.
+// confirmNIC asks for confirmation if --bridge names a NIC instead of an existing bridge. In that
+// case each server would create a bridge and add the NIC to it.
 func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, lan *argonv1.Bridged, sure confirm.Flag, f output.Format) error {
 	if lan.GetVlan() != 0 {
 		return nil // a VLAN's bridge has no addresses

@@ -8,10 +8,10 @@ import (
 	"unicode/utf8"
 )
 
-// Escaper writes control characters as visible text. Every command's stdout and stderr pass through
-// an Escaper, because logs, events and errors can include text from images, guests and containers,
-// which could otherwise send escape sequences to the operator's terminal. Piped output is escaped
-// too, because it often ends up on a terminal.
+// Escaper is a writer that replaces control characters with visible escapes. Every command's stdout
+// and stderr pass through an Escaper. Logs, events and errors can include text from images, guests
+// and containers, and that text must not send escape sequences to the operator's terminal. Piped
+// output is escaped too, because it often ends up on a terminal.
 type Escaper struct{ W io.Writer }
 
 // Write implements io.Writer. It keeps no state, so a character that is split between two writes

@@ -34,7 +34,8 @@ func (f *Format) Set(s string) error {
 	return fmt.Errorf("invalid format %q (want table, json or yaml)", s)
 }
 
-// Column is one column of a table of T, or one line when a single T is shown.
+// Column describes one field of a T. In a list of records the field is a table column. In the
+// detail view of a single record it is one line.
 type Column[T any] struct {
 	Name  string
 	Value func(T) Cell

@@ -8,9 +8,9 @@ import (
 	"unicode/utf8"
 )
 
-// This file lays out tables. On a terminal, a table is fitted to the width: long cells wrap, and if
-// that is not enough, the last columns and the ends of very long cells are omitted with a note. In
-// a pipe, each record is printed in full on one line.
+// This file lays out tables. On a terminal, long cells wrap so that the table fits the terminal's
+// width. If the table is still too wide, the last columns are omitted, very long cells are
+// truncated, and a note says so. In a pipe, each record is printed in full on one line.
 
 // Sheet is the destination of a table, with its layout limits.
 type Sheet struct {
@@ -28,8 +28,8 @@ func NewSheet(w io.Writer) Sheet {
 	return s
 }
 
-// gap is the number of spaces between columns. minColumnWidth is the width to which a column may
-// shrink before other columns are omitted.
+// gap is the number of spaces between columns. minColumnWidth is the narrowest that a column can
+// become. If the table still does not fit, some columns are omitted.
 const gap, minColumnWidth = 2, 8
 
 // maxRecordRows is the maximum number of lines that one record takes in a table when its cells
@@ -148,7 +148,7 @@ func WriteAligned(s Sheet, lines [][]Cell, least ...int) error {
 	return s.printOmissionNote("cells ending in … are truncated")
 }
 
-// writeRow writes one row of a wrapped line.
+// writeRow writes one terminal line of a table row whose cells wrap over several lines.
 func (s Sheet) writeRow(b *strings.Builder, line []Cell, parts [][]string, widths []int, row int) {
 	blanks := 0
 	for i, c := range line {
@@ -170,8 +170,9 @@ func (s Sheet) writeRow(b *strings.Builder, line []Cell, parts [][]string, width
 	b.WriteByte('\n')
 }
 
-// fold splits text into parts no longer than width. It breaks between words, after a comma, or
-// after punctuation in a name or address if that wastes little space.
+// fold splits text into parts no longer than width. It prefers to break between words or after a
+// comma. It can also break after punctuation inside a name or address, but only if the resulting
+// part is nearly as long as width.
 func fold(text string, width int) (parts []string) {
 	rest := []rune(text)
 	for len(rest) > width {

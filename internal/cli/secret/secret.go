@@ -38,8 +38,9 @@ read its value.`
 	return cmd
 }
 
-// maxSecretInput limits how much of a value is read from standard input. It exceeds the cluster's
-// size limit, so that the server rejects an oversized secret instead of storing a truncated one.
+// maxSecretInput limits how many bytes of a secret are read from standard input. It is larger than
+// the cluster's limit on the size of a secret. The server therefore rejects an oversized secret
+// instead of storing a truncated one.
 const maxSecretInput = 1 << 20
 
 func setCommand(sess *session.Session) *cobra.Command {

@@ -104,7 +104,7 @@ until its lease has expired.`,
 	return cmd
 }
 
-// confirmRemoval asks for confirmation if a forced removal has consequences.
+// confirmRemoval asks for confirmation if removing a server by force would have side effects.
 func confirmRemoval(ctx context.Context, sess *session.Session, c *client.Client, sure confirm.Flag, name string) error {
 	res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})
 	if err != nil {

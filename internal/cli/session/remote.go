@@ -28,9 +28,9 @@ func (s *Session) CredentialsDir() (string, error) {
 	return filepath.Join(config, "argon"), nil
 }
 
-// listedServers returns the server addresses saved with the client certificate. It returns "" if
-// the command should use the local server instead. That is the case if no certificate directory was
-// specified, and either a local server is running or ARGON_DIR is set.
+// listedServers returns the server addresses that were saved with the client certificate, or "" if
+// the command should use the local server instead. The local server is used only if no certificate
+// directory was specified. In addition, a local server must be running or ARGON_DIR must be set.
 func (s *Session) listedServers() string {
 	if cmp.Or(s.Certs, os.Getenv("ARGON_CERTS")) == "" {
 		if _, err := os.Lstat(client.SocketPath(client.DefaultDir)); err == nil || os.Getenv("ARGON_DIR") != "" {

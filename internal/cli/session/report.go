@@ -36,9 +36,9 @@ func phrases(text string) (list []string) {
 // StartProgress shows text with a spinner on standard error until Stop is called.
 func (s *Session) StartProgress(text string) *output.Progress { return output.NewProgress(s.Err, text) }
 
-// ForEach calls the "do" function for each name. After each success it prints a message, which it
-// formats from the "done" format string and the name. It continues after a failure. It returns the
-// last error and prints the earlier ones.
+// ForEach calls the "do" function for each name. After each successful call it prints the "done"
+// format string, with the name as the argument. A failed call does not stop the loop. ForEach
+// returns the last error and prints any earlier errors.
 func (s *Session) ForEach(names []string, done string, do func(name string) error) (last error) {
 	for _, name := range names {
 		err := do(name)

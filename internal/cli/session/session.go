@@ -80,7 +80,7 @@ func (s *Session) WithClient(run func(ctx context.Context, c *client.Client, arg
 }
 
 // cancelOnHangup cancels the context when the terminal hangs up, unless SIGHUP is ignored (nohup).
-// The server process must not use this function, because SIGHUP tells that process to restart.
+// `argon server` must not use this function, because it treats SIGHUP as a request to restart.
 func cancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 	if signal.Ignored(syscall.SIGHUP) {
 		return context.WithCancel(ctx)

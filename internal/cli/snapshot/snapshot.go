@@ -43,8 +43,9 @@ func (m *MachineFlag) add(sess *session.Session, cmd *cobra.Command) {
 	completion.Flag(sess, cmd, "machine", completion.MachineNames)
 }
 
-// takes returns a validator that requires the arguments VOLUME NAME or VOLUME/NAME, or only NAME
-// with --machine. If the "several" parameter is true, more names may follow.
+// takes returns a validator for the command's arguments. They must be VOLUME NAME or VOLUME/NAME.
+// With --machine, only NAME is expected. If the "several" parameter is true, more snapshot names
+// may follow.
 func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		names := []string{"VOLUME", "NAME"}
@@ -69,8 +70,8 @@ func (m *MachineFlag) takes(several bool) cobra.PositionalArgs {
 	}
 }
 
-// snapshotPath names a snapshot of a volume. volume is empty for a snapshot of all volumes of a
-// machine.
+// snapshotPath identifies a snapshot by volume and name. The volume field is empty for a machine
+// snapshot, which covers all of the machine's volumes.
 type snapshotPath struct{ volume, name string }
 
 // paths parses command-line arguments into snapshot paths. The arguments must already have been

@@ -95,9 +95,9 @@ func download(ctx context.Context, sess *session.Session, c *client.Client, dir 
 	return missing, stream.Err()
 }
 
-// writeOffline handles a failed request for a support bundle. If the given error means that the
-// local server is unreachable, it writes a bundle that contains only that server's log. Otherwise
-// it returns the error.
+// writeOffline is the fallback after a request for a support bundle has failed with the error
+// "cause". If the local server is unreachable, writeOffline writes a bundle that contains only that
+// server's log. Otherwise it returns the error.
 func writeOffline(ctx context.Context, sess *session.Session, cause error, dir string, w io.Writer) (missing []string, err error) {
 	var unreachable *client.UnreachableError
 	if !errors.As(cause, &unreachable) || !unreachable.Local {

@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-// ShowPhase receives the server's progress reports.
+// ShowPhase is a callback that displays the server's progress reports.
 type ShowPhase func(phase string, done, total uint64)
 
 // PhaseBar is a progress bar that restarts for each phase of an operation.

@@ -25,12 +25,12 @@ const ImportChunk = 256 << 10
 // ImportStream is the stream of an import.
 type ImportStream[Req, Res any] = *connect.BidiStreamForClient[Req, Res]
 
-// Upload opens a stream, runs the "send" function on it, and returns the first response for which
-// isResult is true. If both the sender and the server fail, Upload returns the sender's error,
-// because the server can report only that the client disconnected.
+// Upload opens a stream, calls the "send" function to write to it, and returns the first response
+// for which isResult is true. If both "send" and the server fail, Upload returns the error from
+// "send", because the server can report only that the client disconnected.
 //
-// If the import fails, Upload does not wait for a sender that is blocked reading its input, such as
-// standard input. Only the end of the process can interrupt that read.
+// If the import fails, "send" may still be blocked reading its input, such as standard input.
+// Upload does not wait for it, because that read cannot be interrupted until the process exits.
 func Upload[Req, Res any](
 	ctx context.Context, what string, open func(context.Context) ImportStream[Req, Res],
 	send func(ImportStream[Req, Res]) error, isResult func(*Res) bool,
@@ -81,7 +81,7 @@ func receiveResult[Req, Res any](what string, stream ImportStream[Req, Res], isR
 // source is the input of an import.
 type source struct {
 	io.ReadCloser
-	// Name describes the source in the imported object's record.
+	// Name describes where the data came from. It is stored in the record of the imported object.
 	Name string
 	// Size is the size in bytes, or 0 if it is unknown.
 	Size uint64
@@ -115,8 +115,8 @@ func OpenSource(sess *session.Session, path string) (*source, error) {
 	return s, nil
 }
 
-// OpenSources opens all of the files or none, so that a problem with the last one is reported
-// before the first is uploaded.
+// OpenSources opens all the files, or none if any of them cannot be opened. A problem with a later
+// file is therefore reported before any upload starts.
 func OpenSources(sess *session.Session, paths []string) ([]*source, error) {
 	var list []*source
 	for _, path := range paths {

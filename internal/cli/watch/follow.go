@@ -9,9 +9,9 @@ import (
 	"connectrpc.com/connect"
 )
 
-// Until follows a watch stream until the "check" function reports that the wait is over. It calls
-// that function with each response, and periodically with the latest one. If the server becomes
-// unreachable, Until reconnects to the next server.
+// Until reads a watch stream until the "check" function reports that the wait is over. It calls
+// that function for each response. It also calls it periodically with the most recent response. If
+// the server becomes unreachable, Until reconnects to the next server.
 func Until[Req, Res any](
 	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
 	check func(*Res) (done bool, err error),
@@ -25,7 +25,8 @@ func Until[Req, Res any](
 	})
 }
 
-// watchOutage is how long a command that waits for a change tries to reconnect.
+// watchOutage is how long a waiting command keeps trying to reconnect after its watch stream
+// breaks.
 const watchOutage = 15 * time.Second
 
 func watchOnce[Req, Res any](

@@ -45,8 +45,8 @@ func poll(ctx context.Context, done func() (bool, error)) error {
 	}
 }
 
-// RemoveBase removes an image or a snapshot, and waits until its dependent clones have been
-// flattened and it is gone.
+// RemoveBase removes an image or a snapshot from which volumes may have been cloned. It waits until
+// those clones have been flattened and the image or snapshot is gone.
 func RemoveBase(
 	ctx context.Context, sess *session.Session, c *client.Client, title string, noWait bool,
 	remove func() (waitsFor []string, err error), gone func() (bool, error),
@@ -87,8 +87,8 @@ func pollGone(ctx context.Context, sess *session.Session, c *client.Client, what
 	})
 }
 
-// IsNotFound reports whether err means that the object does not exist. It returns any other error
-// unchanged.
+// IsNotFound reports whether err means that the object does not exist. If err is any other error,
+// IsNotFound returns it as the second result.
 func IsNotFound(err error) (bool, error) {
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		return true, nil

@@ -35,9 +35,9 @@ func streamError(ctx context.Context, err error) error {
 	return err
 }
 
-// reconnecting calls the "attempt" function again whenever a stream breaks. It gives up when no
-// attempt has connected for the "outage" duration. If the very first attempt does not connect, its
-// error is returned without a retry.
+// reconnecting calls the "attempt" function again whenever a stream breaks. It gives up once it has
+// been unable to connect for longer than "outage". If the very first attempt fails to connect,
+// reconnecting returns that error without retrying.
 func reconnecting(ctx context.Context, outage time.Duration, attempt func() (connected bool, err error)) error {
 	var broke time.Time
 	for failures := 1; ; failures++ {
@@ -64,8 +64,8 @@ type Resumable[Req, Res any] struct {
 	Req  *Req
 	// Show prints a response.
 	Show func(*Res) error
-	// Advance updates Req to resume after a response. It returns false if it cannot, because the
-	// server is too old or the stream is not in follow mode.
+	// Advance updates Req so that a reconnect resumes after the given response. It returns false if
+	// resuming is impossible, because the server is too old or the stream is not in follow mode.
 	Advance func(*Res) bool
 	// Finite is set if the server is expected to end the stream. If Finite is not set, a stream
 	// that ends without an error means that the daemon is stopping.

@@ -25,15 +25,17 @@ type appGuard struct {
 	confinement *Policy
 	// etcd is nil until the member has started.
 	etcd atomic.Pointer[etcd.Server]
-	// numbers caches appetcd.NumberOf by app ID.
+	// numbers caches the result of appetcd.NumberOf, the number that identifies an app in the app
+	// etcd. It is keyed by app ID.
 	numbers sync.Map
 	// budgets maps a server's ID to its *appetcd.ServerBudget.
 	budgets sync.Map
 	leases  appetcd.LeaseCount
 }
 
-// unlimitedContainers is the container count assumed for a server that is not confined. A server's
-// limits are multiplied by its container count, so this large value removes them in effect.
+// unlimitedContainers is the container count that is assumed for a server that is not confined. A
+// server's limits are the per-container limits times its container count, so this large value
+// effectively disables them.
 const unlimitedContainers = 1 << 30
 
 // ProtectApps replaces the access checks in config with those for the etcd cluster that stores app
@@ -85,15 +87,15 @@ func (g *appGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	return res, err
 }
 
-// confines reports whether the catalog marks a server as confined. A server that is a member of the
-// apps' etcd never counts as confined, because it already has all the data and may have to transfer
-// its raft leadership.
+// confines reports whether a server is treated as confined. A member of the app etcd never is, even
+// if the catalog marks it as confined. Such a member already has all the data, and may need to
+// transfer its raft leadership.
 func (g *appGuard) confines(serverID string, confinedCert bool) bool {
 	return g.confinement.confines(serverID, confinedCert) && !g.etcd.Load().HasMember(serverID)
 }
 
-// authorize checks a message from or to a server. It returns the set of apps that the server may
-// access, or nil if the server is not confined.
+// authorize checks whether a server may send or receive an etcd message. It returns the set of apps
+// that the server may access, or nil if the server is not confined.
 func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert bool, message any) (appetcd.Scope, error) {
 	if !g.confines(serverID, confinedCert) {
 		return nil, nil
@@ -102,8 +104,8 @@ func (g *appGuard) authorize(ctx context.Context, serverID string, confinedCert 
 	if err != nil || scope.Check(message) == nil {
 		return scope, err
 	}
-	// This voter's view of the catalog may be stale, so catch up before denying the request. The
-	// view may lack a change to the server's roles, to an instance's assignment, or to the number
+	// Bring this voter's view of the catalog up to date before denying the request. A stale view
+	// may have missed a change to the server's roles, to an instance's assignment, or to the number
 	// that identifies the app in etcd.
 	if err := g.catchUp(ctx); err != nil || !g.confines(serverID, confinedCert) {
 		return nil, err
@@ -153,9 +155,9 @@ func (g *appGuard) scope(ctx context.Context, serverID string) (appetcd.Scope, e
 	return scope, nil
 }
 
-// containers returns the factor by which the per-container limits are multiplied to get a server's
-// limits. It is the number of instances assigned to the server, plus one for an instance that has
-// just arrived or left.
+// containers returns the number of containers on which a server's etcd limits are based. The
+// server's limits are the per-container limits times this number. It is the number of instances
+// assigned to the server, plus one to allow for an instance that has just arrived or left.
 func (g *appGuard) containers(serverID string, confinedCert bool) int64 {
 	if !g.confines(serverID, confinedCert) {
 		return unlimitedContainers
@@ -186,8 +188,9 @@ func (g *appGuard) number(ctx context.Context, appID string) (int64, error) {
 	return number, err
 }
 
-// stream limits the cost of watches, and checks each message of a confined server's stream. A
-// stream type that apps do not need, such as an etcd snapshot, is denied at its first message.
+// stream is the gRPC stream interceptor. It limits the cost of watches, and checks each message on
+// a confined server's stream. If apps have no need for the stream's type, such as an etcd snapshot,
+// the first message is denied.
 func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	ctx, end := context.WithCancelCause(ss.Context())
 	defer end(nil)
@@ -217,9 +220,9 @@ func (g *appGuard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServer
 	return err
 }
 
-// measuredStream applies the size limit of an ordinary read to a streamed read. The limit is needed
-// even though the response is sent in chunks: etcd derives each chunk's size from the previous
-// chunk, so a client can make a chunk as large as the whole range.
+// measuredStream applies the size limit for ordinary reads to a streamed read. Sending the response
+// in chunks does not bound its cost. etcd derives each chunk's size from the previous chunk, so a
+// client can cause one chunk to contain the whole key range.
 type measuredStream struct {
 	grpc.ServerStream
 	guard *appGuard
@@ -272,9 +275,9 @@ func (s watchStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// scopedStream ends at the first message about an app that the calling server is not allowed to
-// access. That includes a watch event for an app that has left the server since the watch was
-// created.
+// scopedStream is a gRPC stream that fails at the first message about an app that the calling
+// server is not allowed to access. This also applies to a watch event if the app has left the
+// server since the watch was created.
 type scopedStream struct {
 	grpc.ServerStream
 	end          context.CancelCauseFunc

@@ -19,9 +19,12 @@ const (
 )
 
 // padLog appends one no-op entry to the raft log for every logBytesPerEntry bytes of a request.
-// Every etcd member keeps a fixed number of recent entries (CatchUpEntries) in memory whatever
-// their size, so without padding, large requests would hold gigabytes (docs/decisions/0069). padLog
-// must run before the request, because a client can cancel the request after it has been proposed.
+// Every etcd member keeps a fixed number of recent entries (CatchUpEntries) in memory, regardless
+// of their size. Without padding, a series of large requests would therefore occupy gigabytes of
+// memory (docs/decisions/0069).
+//
+// padLog must run before the request is executed, because a client can cancel a request that has
+// already been proposed to raft.
 func padLog(ctx context.Context, server *etcdserver.EtcdServer, request any) error {
 	message, _ := request.(proto.Message)
 	var proposals errgroup.Group // concurrent proposals share one write to disk

@@ -12,14 +12,14 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
 
-// leaderless is a context that returns the error that etcd sets when an etcd member loses its raft
+// leaderless is a context whose error is the one that etcd reports when a member loses its raft
 // leader.
 type leaderless struct{ context.Context }
 
 func (leaderless) Err() error { return rpctypes.ErrGRPCNoLeader }
 
-// A watch must report the loss of the etcd leader as ErrGRPCNoLeader, because clients reconnect
-// after that error but abandon a watch that was canceled.
+// A watch must report the loss of the etcd leader as ErrGRPCNoLeader. Clients reconnect after that
+// error, whereas they abandon a watch that reports cancellation.
 func TestGuardedWatchReportsLossOfLeader(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	info := &grpc.StreamServerInfo{FullMethod: etcdserverpb.Watch_Watch_FullMethodName}

@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
-// These limits apply to each confined server at the client port of each etcd (docs/decisions/0066).
-// A server normally has one connection, and a few streams for each container that uses the apps'
-// etcd.
+// These limits apply to each confined server, separately for the catalog's etcd and the app etcd,
+// at their client ports (docs/decisions/0066). A server normally has one connection, and a few
+// streams for each container that uses the app etcd.
 const (
 	MaxEtcdConnections = 64
 	maxEtcdRequests    = 16384

@@ -23,7 +23,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
-// Policy enforces what other servers may do with one voter's etcd members.
+// Policy controls other servers' access to the two etcd members on one voter: the catalog's etcd
+// and the app etcd.
 type Policy struct {
 	log *slog.Logger
 	// gateway serves the catalog RPCs that confined servers use instead of the etcd API.
@@ -32,7 +33,8 @@ type Policy struct {
 	View atomic.Pointer[catalog.View]
 	// etcd is the catalog's etcd member, or nil until it has started.
 	etcd atomic.Pointer[etcd.Server]
-	// Pending limits unauthenticated connections to all ports of this server.
+	// Pending limits the number of connections that are not yet authenticated, across all ports of
+	// this server.
 	Pending *peerlimit.Pending
 	// PortLimits apply at each etcd's client port, and MaxLeases applies to each app. Tests lower
 	// both.
@@ -52,7 +54,8 @@ func (c *Policy) Init(log *slog.Logger) {
 	}
 }
 
-// backend returns this voter's access to the catalog, for serving a confined server's RPC.
+// backend returns the local catalog handles that this voter uses to serve an RPC from a confined
+// server.
 func (c *Policy) backend() (confined.Backend, error) {
 	e := c.etcd.Load()
 	if e == nil || chans.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
@@ -129,9 +132,9 @@ func (c *Policy) catchUp(ctx context.Context) error {
 	return nil
 }
 
-// confines reports whether a server is confined. It uses the server's record if this voter has it,
-// and falls back to the certificate otherwise. The record is preferred because a connection keeps
-// its original certificate long after the server's roles have changed.
+// confines reports whether a server is confined. It consults the server's catalog record, or the
+// server's certificate if this voter does not have that record. The record is more reliable,
+// because a connection keeps its original certificate long after the server's roles have changed.
 func (c *Policy) confines(serverID string, confinedCert bool) bool {
 	st := c.State()
 	if st == nil || !st.Servers.Has(serverID) {
@@ -166,8 +169,9 @@ func (c *Policy) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	return handler(srv, directStream{etcd.StreamWithContext(ctx, ss), end, check})
 }
 
-// directStream is a stream to the etcd API itself, as opposed to the RPCs that are provided for
-// confined servers. It ends at the first message after the calling server has lost the vote role.
+// directStream is a stream that uses the etcd API directly, rather than the typed calls for
+// confined servers. Once the calling server loses the vote role, the stream fails at its next
+// message.
 type directStream struct {
 	grpc.ServerStream
 	end   context.CancelFunc

@@ -15,17 +15,18 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
-// This file denies a removed server all access to a voter's etcds, regardless of its certificate
-// and including streams that are already open. The rejection is how the server learns that it was
-// removed (docs/decisions/0053).
+// This file denies a removed server all access to a voter's etcd members. The denial applies
+// regardless of the server's certificate, and also to streams that are already open. The server
+// learns from this rejection that it was removed (docs/decisions/0053).
 
 // RevokedSerial replaces the certificate serial number in the record of a server that is being removed
 // by force. The server is then refused everywhere, as if it had no record.
 const RevokedSerial = "revoked"
 
-// membersOnly returns the interceptors that reject removed servers. The argument is the ID of the
-// server that runs this etcd. That server is always allowed, because it has the data files anyway,
-// and because checking it against newer records would make it call its own etcd recursively.
+// membersOnly returns the interceptors that reject requests from removed servers. The argument
+// "self" is the ID of the server that runs this etcd. Requests from that server are always allowed,
+// because it can read the data files anyway. Checking them against the latest catalog records would
+// also make the server call its own etcd recursively.
 func (c *Policy) membersOnly(self string) []grpc.ServerOption {
 	unary := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if who, _ := caller(ctx); who != self {
@@ -48,8 +49,8 @@ func (c *Policy) membersOnly(self string) []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(unary), grpc.ChainStreamInterceptor(stream)}
 }
 
-// CheckMember rejects a server that is absent from the latest records. It brings the view up to
-// date first, so a server that has just joined is accepted.
+// CheckMember returns an error if the given server is not in the catalog. It updates this voter's
+// view before it rejects a server, so a server that has just joined is accepted.
 func (c *Policy) CheckMember(ctx context.Context, serverID string) error {
 	if c.Knows(ctx, serverID) {
 		return nil
@@ -60,9 +61,9 @@ func (c *Policy) CheckMember(ctx context.Context, serverID string) error {
 	return etcd.ErrRemovedServer
 }
 
-// Knows reports whether a server is in this voter's records. A removed server that is still a
-// member of the catalog's etcd also counts, because it may have to hand its duties over to the
-// voter that replaces it.
+// Knows reports whether a server exists in this voter's copy of the catalog. A removed server also
+// counts as known while it is still a member of the catalog's etcd. It may still need to hand its
+// duties over to the voter that replaces it.
 func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	st := c.State()
 	if st != nil && st.Servers.Has(serverID) {
@@ -79,8 +80,8 @@ func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	if st != nil || chans.IsClosed(server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
 		return false
 	}
-	// A voter that has just started has no view yet, but must already serve other servers, so read
-	// the record from the local etcd store.
+	// Read the server's record from the local etcd store. A voter that has just started has no view
+	// yet, but must already serve other servers.
 	res, err := server.KV().Range(ctx, catalog.ServerKey(serverID), nil, mvcc.RangeOptions{Limit: 1})
 	return err == nil && len(res.KVs) > 0
 }

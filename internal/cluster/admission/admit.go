@@ -29,19 +29,20 @@ type Admitter struct {
 	admitting chan struct{}
 }
 
-// NewAdmitter returns an Admitter. The session function returns the session of the running server,
-// or an error if it is not running.
+// NewAdmitter returns an Admitter. The "session" function returns the local server's state and etcd
+// clients, or an error if that server is not running.
 func NewAdmitter(session func() (*etcd.Session, error), now func() time.Time, log *slog.Logger) *Admitter {
 	return &Admitter{session: session, now: now, log: log, admitting: make(chan struct{}, 1)}
 }
 
-// maxAdmitAttempts limits the attempts at an admission that conflicts with concurrent admissions.
+// maxAdmitAttempts limits how often a join is attempted when its transaction conflicts with those
+// of other joining servers.
 const maxAdmitAttempts = 20
 
-// Admit handles a Join request on a server that is already in the cluster. It records the token's
-// use in the transaction that creates the new server's record, so a token cannot admit more servers
-// than it allows. It returns ErrToken if the token is invalid, and catalog.ErrExists if the name or
-// the address is taken.
+// Admit handles a Join request on a server that is already in the cluster. A single transaction
+// creates the new server's record and counts the use of the join token, so a token cannot be used
+// more often than allowed. Admit returns ErrToken if the token is invalid, and catalog.ErrExists if
+// the name or the address is taken.
 func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	p, err := a.session()
 	if err != nil {
@@ -51,8 +52,8 @@ func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argon
 	if err != nil {
 		return nil, err
 	}
-	// Admit one server at a time. All admissions write one common record, so with hundreds in
-	// parallel, each commit would force all others to retry.
+	// Admit one server at a time. Every admission writes the same catalog record. If hundreds of
+	// admissions ran in parallel, each commit would force all the others to retry.
 	select {
 	case a.admitting <- struct{}{}:
 		defer func() { <-a.admitting }()
@@ -109,8 +110,8 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 		return nil, err
 	}
 	// List networks after servers, so that no new network is missed. Creating a network updates the
-	// oldest server's record, which this admission also writes, so a network that is created after
-	// the listing causes a conflict.
+	// oldest server's record, and this admission writes that record too. If a network is created
+	// after this listing, the admission therefore fails with a conflict.
 	networks, err := p.Store.Networks.List(ctx)
 	if err != nil {
 		return nil, err
@@ -149,8 +150,8 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	}, nil
 }
 
-// candidate builds the record of a joining server, copying only the fields that the server may set
-// itself.
+// candidate builds the catalog record of a joining server. It copies from s only the fields that a
+// joining server is allowed to choose.
 func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	if !record.ValidAddress(s.GetAddress()) {
 		return nil, fmt.Errorf("invalid address %q: start the server with an --address that other servers can reach", s.GetAddress())
@@ -179,9 +180,9 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	}, nil
 }
 
-// checkLoopback rejects a loopback address, because other servers that dialed it would connect to
-// themselves. A single-host cluster may use loopback addresses, so they are allowed if the
-// admitting server's own address is one too.
+// checkLoopback rejects a joining server that has a loopback address, because other servers that
+// dialed the address would connect to themselves. To support single-host clusters, the address is
+// allowed if the admitting server also has a loopback address.
 func checkLoopback(s *argonv1.Server, own string) error {
 	for _, address := range []string{s.GetAddress(), s.GetDataAddress()} {
 		if record.Loopback(address) && !record.Loopback(own) {
@@ -191,8 +192,8 @@ func checkLoopback(s *argonv1.Server, own string) error {
 	return nil
 }
 
-// RecordError means that an existing server's record prevents a join. The join cannot succeed until
-// that server is removed.
+// RecordError means that a server cannot join because of an existing server's record. The join
+// cannot succeed until the existing server is removed.
 type RecordError struct {
 	// Server is the name of the server.
 	Server string
@@ -224,8 +225,8 @@ func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 	return nil
 }
 
-// checkNetworks refuses a server with a host address that belongs to a workload network, because
-// other servers would route that address into the network.
+// checkNetworks rejects a joining server if one of its host addresses lies in the subnet of a
+// workload network. Other servers would route traffic for that address into the workload network.
 func checkNetworks(s *argonv1.Server, networks []*argonv1.Network) error {
 	for _, address := range record.HostAddresses(s) {
 		for _, n := range networks {

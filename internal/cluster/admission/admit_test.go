@@ -8,8 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestCheckNetworks checks that a server cannot join if its address belongs to a network for
-// machines.
+// TestCheckNetworks checks that a server cannot join if its address lies in the subnet of a network
+// that machines use.
 func TestCheckNetworks(t *testing.T) {
 	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},

@@ -12,10 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// previousRecord returns the existing record of a server that rejoins after a cluster recovery.
-// Such a server presents a certificate from the CA that the recovery replaced. The result is nil if
-// the server presents no such certificate. If the catalog has no record of that server, the result
-// has only an ID and no revision.
+// previousRecord returns the catalog record of a server that rejoins after a disaster recovery.
+// Such a server presents a certificate from the CA that was in use before the recovery. The result
+// is nil if the request has no such certificate. If the catalog has no record of the server, the
+// result is a new record that has only an ID and no revision.
 func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
 	if req.GetFormerCertificatePem() == "" {
 		return nil, nil
@@ -60,8 +60,8 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 	return pki.Identity{}, fmt.Errorf("%w of cluster %s: empty its directory first, then join it as a new server", ErrNotFormerMember, c.GetName())
 }
 
-// rejoinedRecord returns the record of a rejoining server, which combines its previous identity
-// with its current address.
+// rejoinedRecord returns the catalog record for a server that rejoins the cluster. The record keeps
+// the server's previous identity but has its current address.
 func rejoinedRecord(former, now *argonv1.Server) *argonv1.Server {
 	if former.GetMeta().GetRevision() == 0 {
 		now.Meta.Id = former.GetMeta().GetId()

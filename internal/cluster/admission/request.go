@@ -68,8 +68,9 @@ func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitR
 		TLSHandshakeTimeout: dialTimeout,
 		TLSClientConfig: &tls.Config{
 			MinVersion: tls.VersionTLS13,
-			// Skip the standard verification and use VerifyConnection instead, because the join
-			// token pins the CA and the address may be that of any server.
+			// Skip the standard TLS verification and use VerifyConnection instead. The peer may be
+			// any server of the cluster, and it is verified against the CA that the join token
+			// pins.
 			InsecureSkipVerify: true,
 			VerifyConnection:   tok.verify,
 		},

@@ -32,9 +32,9 @@ const (
 	tokenSecretBytes = 24
 )
 
-// Token is a join token. It admits one server unless its record allows more. Its text form is
-// "argon1.<id>.<secret>.<fingerprint>". The ID is in hex. The secret and the SHA-256 of the CA
-// certificate are in unpadded URL-safe base64.
+// Token is a join token. By default it admits one server, but its catalog record may allow more.
+// Its text form is "argon1.<id>.<secret>.<fingerprint>". The ID is in hex. The fingerprint is the
+// SHA-256 of the CA certificate. The secret and the fingerprint are in unpadded URL-safe base64.
 type Token struct {
 	id          string
 	secret      []byte
@@ -45,7 +45,7 @@ type Token struct {
 func NewToken(fingerprint [sha256.Size]byte) Token {
 	t := Token{secret: make([]byte, tokenSecretBytes), Fingerprint: fingerprint}
 	id := make([]byte, tokenIDBytes)
-	// Read never fails since Go 1.24.
+	// Since Go 1.24, rand.Read never returns an error.
 	_, _ = rand.Read(id)
 	_, _ = rand.Read(t.secret)
 	t.id = hex.EncodeToString(id)
@@ -88,8 +88,8 @@ func ParseToken(text string) (Token, error) {
 	return t, nil
 }
 
-// secretHash returns the hash of the secret that the catalog stores. The secret has 192 random
-// bits, so a plain hash is sufficient.
+// secretHash returns the hash of the token's secret. The catalog stores this hash instead of the
+// secret. The secret has 192 random bits, so a plain hash is sufficient.
 func (t Token) secretHash() []byte {
 	h := sha256.Sum256(t.secret)
 	return h[:]
@@ -121,9 +121,10 @@ func recordTokenUse(rec *argonv1.Token, serverID string) {
 // ErrLabels is returned when a joining server without the vote role requests labels.
 var ErrLabels = errors.New("a server without the vote role cannot choose its labels")
 
-// grantRoles limits a joining server to the roles that its token allows. A server that requested no
-// roles gets the token's roles, unless it is a witness or rejoins with an existing record. It
-// returns ErrToken if the token does not allow the roles.
+// grantRoles limits a joining server to the roles that its join token allows. A server that
+// requested no roles receives the token's roles. That default does not apply to a witness or to a
+// server that rejoins with an existing record. grantRoles returns ErrToken if the server needs a
+// role that the token does not allow.
 func grantRoles(s *argonv1.Server, tok *argonv1.Token, asked []argonv1.Role, returning bool) error {
 	if allowed := tok.GetRoles(); len(allowed) > 0 {
 		has := record.Roles(s)
@@ -200,7 +201,8 @@ func (a *Admitter) CreateToken(ctx context.Context, servers uint32, ttl time.Dur
 // TokenRetention is how long an expired token remains listed.
 const TokenRetention = 7 * 24 * time.Hour
 
-// dropOldTokens deletes used and unused tokens that expired at least TokenRetention ago.
+// dropOldTokens deletes the join tokens that expired at least TokenRetention ago, whether or not
+// they were used.
 func dropOldTokens(ctx context.Context, p *etcd.Session, now time.Time) error {
 	list, err := p.Store.Tokens.List(ctx)
 	if err != nil {

@@ -11,11 +11,12 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The limits of one container (docs/decisions/0069).
+// These constants limit one container's use of the app etcd (docs/decisions/0069).
 const (
-	// MaxWatches is the number of watches on all streams, and MaxWatchStreams the number of streams.
+	// MaxWatches limits a container's watches, summed over all its watch streams. MaxWatchStreams
+	// limits the number of those streams.
 	MaxWatches, MaxWatchStreams = 1024, 32
-	// MaxLeases is the maximum number of live etcd leases that one container may have created.
+	// MaxLeases limits the number of unexpired etcd leases that were created by one container.
 	MaxLeases = 1024
 	// MaxBacklogBytes is the maximum size of the responses that are buffered until the container
 	// reads them.
@@ -26,8 +27,9 @@ const (
 	// maxAppLeases limits the live leases of an app, including those granted by containers that
 	// have since exited.
 	maxAppLeases = 32768
-	// smallCalls limits a container's concurrent etcd calls that load little data (see
-	// footprint.small), and largeCalls limits its other concurrent calls. Further calls wait.
+	// smallCalls and largeCalls limit a container's concurrent etcd calls. smallCalls applies to
+	// calls that load little data (see footprint.small), and largeCalls applies to all other calls.
+	// A call that would exceed its limit waits.
 	smallCalls, largeCalls = 16, 2
 )
 
@@ -60,20 +62,21 @@ func (g *Gauge) TryAdd(n, limit int64) bool {
 	}
 }
 
-// budget tracks the resources that one container uses in the shared etcd and in the proxy in front
-// of it.
+// budget tracks the resources that one container uses, both in the app etcd and in the proxy
+// through which the container reaches that etcd.
 type budget struct {
 	backlog                                 Gauge
 	watches, watchStreams, keepAliveStreams Gauge
-	// small and large are semaphores.
+	// small and large are semaphores that limit the container's concurrent etcd calls. The first is
+	// for calls that load little data, and the second is for all other calls.
 	small, large chan struct{}
 
 	leaseMu sync.Mutex
 	// leases holds the IDs of the etcd leases that the container has created and that might not
 	// have expired yet.
 	leases map[int64]bool
-	// grantsLeft is the number of leases that may be granted before the live leases are counted
-	// again.
+	// grantsLeft is the number of further etcd leases that may be granted before the existing
+	// leases must be counted again.
 	grantsLeft int
 }
 
@@ -99,7 +102,7 @@ func (b *budget) acquire(ctx context.Context, small bool) (release func(), err e
 	return func() { <-slots }, nil
 }
 
-// limitedKV makes the unary calls of a KV client within a budget.
+// limitedKV is an etcd KV client whose unary calls count against a container's resource limits.
 type limitedKV struct {
 	etcdserverpb.KVClient
 	budget *budget
@@ -128,7 +131,8 @@ func (l limitedKV) Txn(ctx context.Context, r *etcdserverpb.TxnRequest, o ...grp
 	return limited(ctx, l.budget, l.KVClient.Txn, r, o)
 }
 
-// reserveLease counts a lease that is about to be granted. list returns the app's live leases.
+// reserveLease counts a new etcd lease against the container's limit, before the lease is granted.
+// The "list" function returns the app's unexpired leases.
 func (b *budget) reserveLease(id int64, list func() ([]*etcdserverpb.LeaseStatus, error)) error {
 	b.leaseMu.Lock()
 	defer b.leaseMu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// etcd builds a whole response in memory and has no limit on its size. A voter therefore measures
-// what a request would load before it runs the request (docs/decisions/0069).
+// etcd builds each response entirely in memory and does not limit its size. Before a voter runs a
+// request, it therefore measures how much data the request would load (docs/decisions/0069).
 
 const (
 	// MaxResponseBytes limits the data that one request may load.
@@ -20,13 +20,16 @@ const (
 	// maxOperations limits the comparisons and operations of a transaction, including nested ones.
 	// etcd's default allows 3 x 128.
 	maxOperations = 512
-	// maxReadsPerKey limits how often a transaction may read the same key. Data can be written
-	// after a transaction's response size has been estimated, either concurrently or by the
-	// transaction itself. This limit bounds how far the response can then exceed the estimate.
+	// maxReadsPerKey limits how often a transaction may read the same key. A transaction's response
+	// size is estimated before the transaction runs. A concurrent write, or a write in the
+	// transaction itself, can make the response larger than the estimate. This limit bounds that
+	// excess.
 	maxReadsPerKey = 4
 	// entryOverhead is the encoded size of a key's revisions, version and lease.
 	entryOverhead = 32
-	// valuePage and keyPage are the numbers of keys measured at a time, with and without values.
+	// valuePage and keyPage are the page sizes, in keys, that are used to measure how much data a
+	// read would load. valuePage applies if the read includes values, and keyPage applies if it
+	// returns only keys.
 	valuePage, keyPage = 8, 1024
 )
 
@@ -41,8 +44,8 @@ var (
 // footprint lists the key ranges that an etcd request loads into memory. For a transaction, it
 // includes both the success and the failure branch.
 type footprint struct {
-	// reads are the range reads, whose results stay in memory until the response is sent. scans are
-	// the transaction comparisons that cover a whole key range.
+	// reads holds the request's range reads, whose results stay in memory until the response is
+	// sent. The "scans" field holds the transaction comparisons that cover a key range.
 	reads, scans []*etcdserverpb.RangeRequest
 	operations   int
 }
@@ -99,7 +102,8 @@ func walk(request any, visit func(any)) {
 	}
 }
 
-// small reports whether the request loads at most two values, which always fit in a response.
+// small reports whether the request loads at most two values. Two values never exceed the size
+// limit for a response.
 func (f *footprint) small() bool {
 	for _, r := range f.reads {
 		if len(r.GetRangeEnd()) > 0 {
@@ -157,7 +161,8 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 	return nil
 }
 
-// measure returns the number of bytes that a read loads. It stops once the count exceeds remaining.
+// measure returns the number of bytes that etcd would load for a range read. It stops counting once
+// the total exceeds the "remaining" argument.
 func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequest, remaining int) (loaded int, err error) {
 	options := mvcc.RangeOptions{Limit: valuePage, Rev: min(r.GetRevision(), store.Rev())}
 	if r.GetKeysOnly() && r.GetSortTarget() != etcdserverpb.RangeRequest_VALUE {
@@ -189,8 +194,9 @@ func measure(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.RangeRequ
 	return loaded, nil
 }
 
-// effectiveLimit returns the number of keys after which etcd stops loading, or 0. etcd applies
-// the limit of a sorted or filtered read only after it has loaded the whole range.
+// effectiveLimit returns the maximum number of keys that etcd loads for a read, or 0 if there is no
+// maximum. The request's limit does not help for a sorted or filtered read, because etcd loads the
+// whole range before it applies the limit.
 func effectiveLimit(r *etcdserverpb.RangeRequest) int64 {
 	byKey := r.GetSortOrder() == etcdserverpb.RangeRequest_NONE ||
 		r.GetSortTarget() == etcdserverpb.RangeRequest_KEY && r.GetSortOrder() == etcdserverpb.RangeRequest_ASCEND

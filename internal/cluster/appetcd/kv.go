@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// kvServer implements etcd's KV service within a Space.
+// kvServer implements etcd's KV service for one partition of an app's keys (see Space).
 type kvServer struct {
 	etcdserverpb.UnimplementedKVServer
 	*Space
@@ -103,8 +103,8 @@ func (k *kvServer) Txn(ctx context.Context, r *etcdserverpb.TxnRequest) (*etcdse
 	return res, nil
 }
 
-// Compact reports success without compacting. The history is shared by all apps and is compacted
-// automatically.
+// Compact reports success but does nothing. etcd's revision history is shared by all apps and is
+// compacted automatically.
 func (k *kvServer) Compact(ctx context.Context, r *etcdserverpb.CompactionRequest) (*etcdserverpb.CompactionResponse, error) {
 	res, err := k.upstream.Range(ctx, &etcdserverpb.RangeRequest{Key: k.prefix})
 	if err != nil {
@@ -145,7 +145,8 @@ func (s *Space) translatePut(r *etcdserverpb.PutRequest) (err error) {
 	return err
 }
 
-// translateTxn maps a transaction into the space, and reports whether it contains a put.
+// translateTxn rewrites an app's transaction to use the corresponding keys in the shared etcd. It
+// also reports whether the transaction contains a put.
 func (s *Space) translateTxn(r *etcdserverpb.TxnRequest) (out *etcdserverpb.TxnRequest, puts bool, err error) {
 	out = &etcdserverpb.TxnRequest{Success: r.Success, Failure: r.Failure}
 	for _, c := range r.Compare {
@@ -182,7 +183,8 @@ func (s *Space) translateOp(op *etcdserverpb.RequestOp) (puts bool, err error) {
 	return puts, err
 }
 
-// translateCompare returns a translated copy of c, because clients reuse their comparisons.
+// translateCompare returns a copy of c that refers to the corresponding keys in the shared etcd. It
+// must not modify c, because clients reuse their comparisons.
 func (s *Space) translateCompare(c *etcdserverpb.Compare) (out *etcdserverpb.Compare, err error) {
 	out = &etcdserverpb.Compare{Result: c.Result, Target: c.Target, TargetUnion: c.TargetUnion}
 	if out.Key, out.RangeEnd, err = s.interval(c.Key, c.RangeEnd); err != nil {

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// leaseServer implements etcd's Lease service within a Space. All spaces of an app share the same
-// leases.
+// leaseServer implements etcd's Lease service for one partition of an app's keys (see Space). All
+// partitions of an app share the same leases.
 type leaseServer struct {
 	etcdserverpb.UnimplementedLeaseServer
 	*Space
@@ -46,7 +46,7 @@ func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrant
 	}
 }
 
-// reserve charges a new lease to the container.
+// reserve counts a new etcd lease against the container's limit on leases.
 func (l *leaseServer) reserve(ctx context.Context, id int64) error {
 	if l.essential {
 		return nil
@@ -65,7 +65,8 @@ func (l *leaseServer) LeaseRevoke(ctx context.Context, r *etcdserverpb.LeaseRevo
 	return l.upstream.LeaseRevoke(ctx, &etcdserverpb.LeaseRevokeRequest{ID: id})
 }
 
-// translateExisting translates the ID of a lease that is expected to exist.
+// translateExisting converts an app's lease ID to the corresponding ID in the shared etcd. The
+// lease is expected to exist already.
 func (l *leaseServer) translateExisting(id int64) (int64, error) {
 	if id == 0 {
 		return 0, rpctypes.ErrGRPCLeaseNotFound
@@ -134,8 +135,8 @@ func (l *leaseServer) LeaseLeases(ctx context.Context, _ *etcdserverpb.LeaseLeas
 		return nil, err
 	}
 	defer release()
-	// etcd lists the leases of all apps. Lift the message size limit so that other apps' leases
-	// cannot make the call fail.
+	// etcd's response contains the leases of all apps. Remove the message size limit, so that the
+	// call cannot fail because other apps have many leases.
 	res, err := l.upstream.LeaseLeases(ctx, &etcdserverpb.LeaseLeasesRequest{}, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	if err != nil {
 		return nil, err

@@ -16,7 +16,7 @@ const (
 	lastNumberKey = "apps"
 	numberPrefix  = "app/"
 	dataPrefix    = "data/"
-	// FullKey exists while puts are blocked for all apps.
+	// FullKey is an etcd key that exists only while puts are blocked for all apps.
 	FullKey       = "full"
 	fullKeyPrefix = "full/"
 	// maxNumber is the largest number that can be assigned to an app. The number must fit in the
@@ -47,8 +47,9 @@ func Open(ctx context.Context, etcd *clientv3.Client, appID string) (*App, error
 	return p, nil
 }
 
-// loadOrRegister reads the numeric ID that is registered for the app in etcd. If the app has none,
-// it tries to register one, which can fail because of a concurrent registration.
+// loadOrRegister reads the numeric ID that is registered for the app in etcd. If the app has no
+// numeric ID yet, loadOrRegister tries to register one. That attempt can fail if another
+// registration happens concurrently.
 func (p *App) loadOrRegister(ctx context.Context) error {
 	own := numberPrefix + p.id
 	res, err := p.etcd.Txn(ctx).Then(clientv3.OpGet(own), clientv3.OpGet(lastNumberKey)).Commit()
@@ -74,8 +75,8 @@ func (p *App) loadOrRegister(ctx context.Context) error {
 }
 
 // registration returns the transaction that assigns a numeric ID to an app. The transaction
-// succeeds only if the app has no number yet and the given number is the next in sequence. Scope
-// relies on these conditions.
+// succeeds only if the app has no number yet and the given number is the next in sequence. The
+// access checks for confined servers (see Scope) rely on these two conditions.
 func registration(appID string, number int64) *etcdserverpb.TxnRequest {
 	isNext := absent(lastNumberKey)
 	if number > 1 {
@@ -98,8 +99,9 @@ func parseNumber(b []byte) (int64, error) {
 	return n, nil
 }
 
-// Backlog returns the gauge of response bytes that the container has not read yet. The caller adds
-// the bytes that it buffers. Above MaxBacklogBytes, requests fail and watches are canceled.
+// Backlog returns the gauge that counts the response bytes that the container has not read yet. The
+// caller must add any bytes that it buffers to the gauge. While the count exceeds MaxBacklogBytes,
+// requests fail and watches are canceled.
 func (p *App) Backlog() *Gauge { return &p.budget.backlog }
 
 // Space returns the named partition of the app's keys.
@@ -111,8 +113,8 @@ func (p *App) Space(name string) *Space {
 	}
 }
 
-// WithoutQuota returns a copy of the space that is exempt from quotas. It is for small writes that
-// must succeed even when the app is over its quota.
+// WithoutQuota returns a copy of s whose writes are exempt from storage quotas. It is for small
+// writes that must succeed even when the app is over its quota.
 func (s *Space) WithoutQuota() *Space {
 	same := *s
 	same.quotaChecks, same.essential = nil, true
@@ -135,8 +137,9 @@ func Remove(ctx context.Context, etcd *clientv3.Client, appID string) error {
 	return nil
 }
 
-// Exist reports whether an app has stored any key without a lease. Leased keys, such as locks and
-// presence records, expire with their container anyway.
+// Exist reports whether an app has stored any key that is not attached to an etcd lease. Keys with
+// a lease, such as locks and presence records, are ignored because they expire when their container
+// exits.
 func Exist(ctx context.Context, etcd *clientv3.Client, appID string) (bool, error) {
 	prefix := dataPrefix + appID + "/"
 	allLeased := clientv3.Compare(clientv3.LeaseValue(prefix), "!=", clientv3.NoLease).WithPrefix()

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Scope is the part of the shared etcd that a confined server may use: the keys and leases of the
-// apps that are assigned to it. It maps the ID of each app to the app's number, which is 0 if the
-// app has none yet.
+// Scope is the part of the app etcd that a confined server may access: the keys and leases of the
+// apps that are assigned to that server. It maps each app's ID to the number that identifies the
+// app in etcd, or to 0 if the app has no number yet.
 type Scope map[string]int64
 
 // NumberOf returns the numeric ID that is registered for an app in etcd, or 0 if the app has none
@@ -31,8 +31,8 @@ func NumberOf(ctx context.Context, store mvcc.ReadView, appID string) (int64, er
 	return parseNumber(res.KVs[0].Value)
 }
 
-// Check returns an error unless everything that an etcd API message touches is in the scope. It
-// rejects every kind of message that apps do not need.
+// Check returns an error if an etcd API message refers to data outside the apps in s. It also
+// rejects every type of message that apps do not need.
 func (s Scope) Check(message any) (err error) {
 	if txn, ok := message.(*etcdserverpb.TxnRequest); ok && s.isRegistration(txn) {
 		return nil
@@ -74,7 +74,7 @@ func (s Scope) allows(part any) bool {
 	return false
 }
 
-// FilterLeases removes the leases of other apps from a response.
+// FilterLeases removes from a response all leases that do not belong to an app in s.
 func (s Scope) FilterLeases(res *etcdserverpb.LeaseLeasesResponse) {
 	res.Leases = slices.DeleteFunc(res.GetLeases(), func(l *etcdserverpb.LeaseStatus) bool { return !s.hasLease(l.GetID()) })
 }
@@ -93,7 +93,7 @@ func (s Scope) hasLease(id int64) bool {
 	return false
 }
 
-// hasData reports whether a key or a range lies within the data of one app in the scope.
+// hasData reports whether a key or key range lies entirely within the data of a single app in s.
 func (s Scope) hasData(key, end []byte) bool {
 	rest, isData := strings.CutPrefix(string(key), dataPrefix)
 	id, _, complete := strings.Cut(rest, "/")
@@ -104,8 +104,8 @@ func (s Scope) hasData(key, end []byte) bool {
 	return len(end) == 0 || bytes.HasPrefix(end, []byte(prefix)) || string(end) == clientv3.GetPrefixRangeEnd(prefix)
 }
 
-// canRead is like hasData, but also allows the registration keys that Open reads and the quota
-// markers that every write checks.
+// canRead is like hasData, but also allows two kinds of bookkeeping keys. These are the app
+// registration keys, which Open reads, and the over-quota markers, which every write checks.
 func (s Scope) canRead(key, end []byte) bool {
 	if s.hasData(key, end) {
 		return true
@@ -116,8 +116,8 @@ func (s Scope) canRead(key, end []byte) bool {
 	return len(end) == 0 && (name == lastNumberKey || name == FullKey || ofApp)
 }
 
-// isRegistration reports whether txn is exactly the transaction that assigns a number to an app in
-// the scope. Its comparisons ensure that the number is new.
+// isRegistration reports whether txn is exactly the transaction that assigns a numeric ID to one of
+// the apps in s. That transaction's comparisons ensure that the number is unused.
 func (s Scope) isRegistration(txn *etcdserverpb.TxnRequest) bool {
 	if len(txn.GetSuccess()) == 0 {
 		return false

@@ -13,22 +13,22 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The server that runs a container enforces the container's limits. A compromised server would not,
-// so a voter also limits each confined server to the sum of its containers' limits
-// (docs/decisions/0069).
+// A container's etcd limits are normally enforced by the server that runs the container. A
+// compromised server could ignore them. A voter therefore also limits each confined server to the
+// sum of its containers' limits (docs/decisions/0069).
 
 const (
-	// MaxLeasesAtVoter is the per-app limit on live etcd leases that a voter enforces on grant
-	// requests from confined servers. It is higher than maxAppLeases, so containers normally reach
-	// that limit first.
+	// MaxLeasesAtVoter limits the number of live etcd leases per app. A voter enforces it when a
+	// confined server requests a lease. It is higher than maxAppLeases, so containers normally
+	// reach maxAppLeases first.
 	MaxLeasesAtVoter = 2 * maxAppLeases
 	// leaseRecount is how long a count of the live leases is cached.
 	leaseRecount = time.Second
 )
 
-// errServerWatchStreams has the code Unavailable so that clients retry. A retry can succeed because
-// a server's limit grows with its instances, and the voter might not have seen a newly assigned
-// instance yet.
+// errServerWatchStreams means that a server has too many watch streams. It has the code Unavailable
+// so that clients retry. The server's limit grows with its number of instances, so a retry can
+// succeed once the voter learns of a newly assigned instance.
 var errServerWatchStreams = status.Errorf(codes.Unavailable, "too many watch streams from one server (limit: %d per container)", MaxWatchStreams)
 
 // ServerBudget counts the watches of one server at one member of the shared etcd. The zero value
@@ -40,9 +40,9 @@ type ServerBudget struct {
 	catchUp Gauge
 }
 
-// OpenStream counts a new watch stream against the budget. The caller must close the result. The
-// containers function returns the server's current number of containers. The server's limits are
-// the per-container limits multiplied by that number.
+// OpenStream counts a new watch stream against the server's limits. The caller must close the
+// result. The server's limits are the per-container limits multiplied by its number of containers.
+// The "containers" function returns the current value of that number.
 func (b *ServerBudget) OpenStream(containers func() int64) (*ServerStream, error) {
 	if !b.streams.TryAdd(1, containers()*MaxWatchStreams) {
 		return nil, errServerWatchStreams
@@ -51,8 +51,8 @@ func (b *ServerBudget) OpenStream(containers func() int64) (*ServerStream, error
 	return &ServerStream{budget: b, containers: containers, count: count}, nil
 }
 
-// ServerStream applies a ServerBudget and a WatchCost to one watch stream. It is safe for
-// concurrent use.
+// ServerStream enforces two kinds of limits on one watch stream: the calling server's limits
+// (ServerBudget) and the stream's own memory limit (WatchCost). It is safe for concurrent use.
 type ServerStream struct {
 	budget     *ServerBudget
 	containers func() int64
@@ -60,14 +60,14 @@ type ServerStream struct {
 	cost       WatchCost
 
 	mu sync.Mutex
-	// catchUp is the size in bytes of the past events that this stream has requested but not yet
-	// been sent. It is included in budget.catchUp.
+	// catchUp is the size in bytes of the past events that this stream has requested and that have
+	// not been sent yet. The same bytes are also counted in budget.catchUp.
 	catchUp int64
 	closed  bool
 }
 
-// Request charges a request to create a watch against the server's budget, before etcd sees the
-// request. If the watch would exceed the budget, Request rewrites r so that etcd refuses it.
+// Request counts a new watch against the server's limits, before etcd sees the create request r. If
+// the watch would exceed a limit, Request rewrites r so that etcd refuses it.
 func (s *ServerStream) Request(history backend.Backend, r *etcdserverpb.WatchCreateRequest) {
 	s.count.request(r, []byte(dataPrefix))
 	loaded := int64(s.cost.Request(history, r))
@@ -83,8 +83,9 @@ func (s *ServerStream) Request(history backend.Backend, r *etcdserverpb.WatchCre
 	s.catchUp += loaded
 }
 
-// Response releases the budget that was reserved for any watch that r cancels and for any past
-// events that r delivers. It then calls WatchCost.Response.
+// Response updates the server's usage for the watch response r. A watch that r cancels no longer
+// counts against the server's limits, and neither do the past events that r delivers. Response then
+// calls WatchCost.Response.
 func (s *ServerStream) Response(ctx context.Context, store mvcc.ReadView, r *etcdserverpb.WatchResponse) error {
 	s.count.response(r)
 	s.mu.Lock()
@@ -107,14 +108,14 @@ func (s *ServerStream) Close() {
 	s.closed, s.catchUp = true, 0
 }
 
-// LeaseCount limits the leases of each app at one member of the shared etcd. It counts the member's
-// live leases, so the limit holds across voters and restarts. The zero value is ready, and safe for
-// concurrent use.
+// LeaseCount limits the number of etcd leases per app, at one member of the app etcd. It counts the
+// leases that actually exist in etcd, so the limit holds across voters and restarts. The zero value
+// is ready to use and is safe for concurrent use.
 type LeaseCount struct {
 	mu      sync.Mutex
 	counted time.Time
-	// byApp maps an app's numeric ID to its number of leases: those that were live at the last
-	// count, plus those granted since.
+	// byApp maps an app's numeric ID to its number of leases. The number is the result of the last
+	// count of live leases, plus the leases granted since then.
 	byApp map[int64]int
 }
 

@@ -17,7 +17,8 @@ type Services struct {
 	Watch etcdserverpb.WatchServer
 }
 
-// Services returns the space's services for clients outside this process.
+// Services returns the etcd gRPC services through which clients in other processes access this
+// partition of an app's keys.
 func (s *Space) Services() Services { return s.services(false) }
 
 func (s *Space) services(inProcess bool) Services {
@@ -31,8 +32,8 @@ func (s *Space) services(inProcess bool) Services {
 // leaseTimeout is the timeout for a lease's first keep-alive.
 const leaseTimeout = time.Second
 
-// Client returns an in-process etcd client for the space. The client stops when ctx is done or when
-// it is closed.
+// Client returns an in-process etcd client for this partition of an app's keys. The client stops
+// when ctx is done or when the client is closed.
 func (s *Space) Client(ctx context.Context) *clientv3.Client {
 	all := s.services(true)
 	c := clientv3.NewCtxClient(ctx, clientv3.WithZapLogger(zap.NewNop()))

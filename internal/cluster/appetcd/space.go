@@ -14,7 +14,8 @@ import (
 const leaseBits = 40
 
 // Space is an isolated partition of one app's keys. Its methods translate keys and lease IDs
-// between the app's view and the shared etcd, modifying the messages in place.
+// between the form that the app uses and the form that is stored in the shared etcd. They modify
+// the messages in place.
 type Space struct {
 	etcd *clientv3.Client
 	// prefix is the prefix of the space's keys in the shared etcd, and end is the first key after
@@ -25,15 +26,15 @@ type Space struct {
 	// quotaChecks are the comparisons that must succeed for a put to be allowed.
 	quotaChecks []*etcdserverpb.Compare
 	budget      *budget
-	// essential exempts the space from the limits on leases. It is set for the space that holds the
-	// instance's membership key.
+	// essential exempts this key partition from the limits on etcd leases. It is set for the
+	// partition that holds the key that marks the instance as a live member of its app.
 	essential bool
-	// maxKeyBytes limits the keys that are written. Zero means no limit.
+	// maxKeyBytes is the maximum length of a key that may be written. Zero means no limit.
 	maxKeyBytes int
 }
 
-// WithKeyLimit returns the same space, which refuses to write keys longer than n bytes. Longer
-// keys that already exist can still be read and deleted.
+// WithKeyLimit returns a Space for the same keys that refuses to write any key longer than n bytes.
+// Longer keys that already exist can still be read and deleted.
 func (s *Space) WithKeyLimit(n int) *Space {
 	same := *s
 	same.maxKeyBytes = n
@@ -42,7 +43,8 @@ func (s *Space) WithKeyLimit(n int) *Space {
 
 func (s *Space) key(inside []byte) []byte { return slices.Concat(s.prefix, inside) }
 
-// interval translates a request's key range. An end of "\x00" means all keys from key onwards.
+// interval converts an app's key range to the corresponding range in the shared etcd. If the "end"
+// argument is "\x00", the range covers all keys starting at the "key" argument.
 func (s *Space) interval(key, end []byte) (outKey, outEnd []byte, err error) {
 	if len(key) == 0 {
 		return nil, nil, rpctypes.ErrGRPCEmptyKey
@@ -69,7 +71,8 @@ func (s *Space) lease(inside int64) (int64, error) {
 
 func localLeaseID(outside int64) int64 { return outside & (1<<leaseBits - 1) }
 
-// localize translates key-value pairs from the shared etcd to the app's view. It skips nil entries.
+// localize converts key-value pairs from their form in the shared etcd to the form that the app
+// sees. It skips nil entries.
 func (s *Space) localize(kvs ...*mvccpb.KeyValue) {
 	for _, kv := range kvs {
 		if kv != nil {

@@ -9,8 +9,8 @@ import (
 )
 
 // Sweep deletes the keys of apps that no longer exist. Such keys remain if the removal of an app
-// was interrupted. The exists function must use a linearizable read and not a cached view, because
-// the deletion cannot be undone.
+// was interrupted. The "exists" function must use a linearizable read and not a cached view,
+// because the deletion cannot be undone.
 func Sweep(ctx context.Context, etcd *clientv3.Client, exists func(ctx context.Context, appID string) (bool, error)) error {
 	res, err := etcd.Get(ctx, numberPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
-// TestSweep checks that Sweep deletes a removed app's keys, but not those of an existing app or of
-// one whose lookup failed.
+// TestSweep checks that Sweep deletes a removed app's keys. Sweep must keep the keys of an app that
+// exists, and of an app whose existence could not be checked.
 func TestSweep(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	for _, app := range []string{"gone", "here", "unsure"} {

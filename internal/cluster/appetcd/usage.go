@@ -15,7 +15,8 @@ const (
 	AppQuota = 64 << 20
 	// keyCost is the overhead in bytes of a key, in addition to its name and value.
 	keyCost = 128
-	// smallPage and largePage bound the target size in bytes of a page of keys.
+	// smallPage and largePage are the lower and upper bounds, in bytes, on the target size of one
+	// page in a paginated read of keys.
 	smallPage, largePage = 1 << 20, 8 << 20
 )
 
@@ -44,9 +45,9 @@ type usageTracker struct {
 	full  map[string]bool
 }
 
-// EnforceQuota limits each app to quota bytes until ctx is done. Only one process may run it. It
-// observes each change after the commit, so an app can exceed its quota by the amount that it
-// writes in the meantime.
+// EnforceQuota limits each app's stored data to "most" bytes, and runs until ctx is done. Only one
+// process may run it. It sees each write only after the write is committed, so an app can exceed
+// its quota by whatever it writes before EnforceQuota reacts.
 func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error {
 	a := &usageTracker{etcd: etcd, quota: most, used: map[string]int64{}, full: map[string]bool{}}
 	revision, err := a.count(ctx)

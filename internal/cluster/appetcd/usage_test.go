@@ -28,8 +28,8 @@ func open(t *testing.T, etcd *clientv3.Client, app string) *clientv3.Client {
 	return c
 }
 
-// TestQuota checks that an app over its quota cannot put until it deletes data, even across a
-// restart of the quota enforcer, and that other apps are unaffected.
+// TestQuota checks that an app that is over its quota cannot write until it deletes data. The block
+// must survive a restart of the quota enforcer, and must not affect other apps.
 func TestQuota(t *testing.T) {
 	etcd := catalogtest.Start(t)
 	a, b := open(t, etcd, "a"), open(t, etcd, "b")

@@ -14,14 +14,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// watchServer implements etcd's Watch service within a Space.
+// watchServer implements etcd's Watch service for one partition of an app's keys (see Space).
 type watchServer struct {
 	etcdserverpb.UnimplementedWatchServer
 	*Space
 	upstream etcdserverpb.WatchClient
 	// inProcess is set if the client is a clientv3 client in this process. Such a client always
-	// reads the stream and buffers the events itself, so its unread events are limited by
-	// boundedWatcher and not by the drain function.
+	// reads the stream promptly and buffers the events itself. Its unread events are therefore
+	// limited by boundedWatcher instead of by drainedWatch.
 	inProcess bool
 }
 
@@ -66,8 +66,9 @@ func (w *watchServer) translate(r *etcdserverpb.WatchRequest, count *watchCount)
 	return err
 }
 
-// requireLeader returns the context for a stream to the shared etcd. The stream ends if its member
-// loses the leader, so that the client retries on another member.
+// requireLeader returns the context for a stream to the shared etcd. With this context, the stream
+// ends if the etcd member that serves it loses its raft leader. The client then retries on another
+// member.
 func requireLeader(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithCancel(clientv3.WithRequireLeader(ctx))
 }
@@ -109,9 +110,10 @@ func relay[Q, A any](app grpc.BidiStreamingServer[Q, A], etcd grpc.BidiStreaming
 	}
 }
 
-// streamError converts the error that ended a stream to etcd into the error to return to the app.
-// It converts ErrNoLeader to Unavailable, because clients retry on Unavailable but some do not
-// retry on ErrNoLeader. A client that set etcd's require-leader option still receives ErrNoLeader.
+// streamError takes the error that ended a stream to etcd, and returns the error to send to the
+// app. It replaces ErrNoLeader with Unavailable, because clients retry on Unavailable but some do
+// not retry on ErrNoLeader. A client that set etcd's require-leader option still receives
+// ErrNoLeader.
 func streamError(ctx context.Context, err error) error {
 	if errors.Is(err, io.EOF) {
 		return nil

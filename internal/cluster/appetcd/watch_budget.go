@@ -9,17 +9,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// watchCount charges the watches of one stream to the budget of a container or a server.
+// watchCount counts the watches of one stream against the watch limit of a container or a server.
 type watchCount struct {
 	watches *Gauge
 	limit   func() int64
 
 	mu sync.Mutex
-	// pending has an entry for each create request that etcd has not answered, in order: nil, or
-	// the reason why the watch is refused.
+	// pending has one entry, in order, for each request to create a watch that etcd has not
+	// answered yet. An entry is nil if the watch is allowed, and otherwise says why the watch is
+	// refused.
 	pending []error
 	active  map[int64]bool
-	// charged is the number of watches added to the budget.
+	// charged is the number of this stream's watches that currently count against the watch limit.
 	charged int64
 	closed  bool
 }
@@ -28,9 +29,9 @@ func newWatchCount(watches *Gauge, limit func() int64) *watchCount {
 	return &watchCount{watches: watches, limit: limit, active: map[int64]bool{}}
 }
 
-// request counts a request to create a watch against the budget. If the budget is exceeded, it
-// rewrites the request to watch an empty range, so that etcd refuses it. Refusing the request here
-// would break the rule that create requests are answered in order.
+// request counts a new watch against the watch limit. If the limit is exceeded, it rewrites r to
+// watch an empty range, so that etcd refuses the watch. The refusal must come from etcd because
+// create requests must be answered in order.
 func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -48,9 +49,9 @@ func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte
 	}
 }
 
-// response returns a watch's share of the budget when r reports that the watch has ended. A watch
-// that failed because its revision was compacted still counts, because etcd keeps it in memory
-// until the client cancels it.
+// response stops counting a watch against the watch limit when r reports that the watch has ended.
+// A watch that failed because its revision was compacted still counts, because etcd keeps that
+// watch in memory until the client cancels it.
 func (c *watchCount) response(r *etcdserverpb.WatchResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -82,8 +83,8 @@ func (c *watchCount) close() {
 	c.closed, c.charged = true, 0
 }
 
-// boundedWatcher cancels a watch whose unread events exceed the container's backlog. etcd's client
-// buffers such events without a limit.
+// boundedWatcher cancels a watch if its unread events exceed the container's limit on unread data.
+// This is needed because etcd's client buffers unread events without any limit.
 type boundedWatcher struct {
 	clientv3.Watcher
 	backlog *Gauge
@@ -106,7 +107,8 @@ func (w boundedWatcher) Watch(ctx context.Context, key string, options ...client
 	return out
 }
 
-// pump moves responses from in to out through a queue, and reports whether the queue overflowed.
+// pump moves watch responses from the "in" channel to the "out" channel through a queue. It reports
+// whether the queue overflowed.
 func (w boundedWatcher) pump(ctx context.Context, in clientv3.WatchChan, out chan<- clientv3.WatchResponse) (overflow bool) {
 	var queue []clientv3.WatchResponse
 	defer func() {

@@ -6,7 +6,8 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// etcd keeps a compacted watch in memory until the client cancels it.
+// A watch whose revision has been compacted must still count against the watch limit, because etcd
+// keeps the watch in memory until the client cancels it.
 func TestCompactedWatchCountsUntilCanceled(t *testing.T) {
 	var watches Gauge
 	count := newWatchCount(&watches, func() int64 { return 1 })

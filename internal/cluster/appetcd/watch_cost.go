@@ -19,34 +19,38 @@ import (
 // MaxCatchUpBytes limits the past events that a watch may load when it starts at an old revision.
 const MaxCatchUpBytes = 16 << 20
 
-// compactedRevision is a start revision that etcd reports as compacted.
+// compactedRevision is a start revision that makes etcd reject a watch with a "compacted" error.
 const compactedRevision = -1
 
 // ErrEventsTooLarge ends a watch stream whose next response would exceed MaxResponseBytes.
 var ErrEventsTooLarge = exhausted("watch response is larger than %d MiB: read the keys again and watch from their revision", MaxResponseBytes>>20)
 
-// WatchCost limits the memory that a voter spends on one watch stream. The zero value is ready,
-// and safe for concurrent use.
+// WatchCost limits the memory that a voter spends on one watch stream. The zero value is ready to
+// use and is safe for concurrent use.
 //
-// etcd loads the previous values for a whole response before anything can measure them. WatchCost
-// therefore removes that option from requests, and adds the values to responses itself.
+// With the PrevKv option, etcd loads the previous value of every key in a response, and their size
+// cannot be checked beforehand. WatchCost therefore removes PrevKv from requests and adds the
+// previous values to responses itself.
 type WatchCost struct {
 	mu sync.Mutex
-	// pending has the PrevKv option of each create request that etcd has not answered, in order.
+	// pending holds the PrevKv option of each unanswered request to create a watch, in the order of
+	// the requests.
 	pending []bool
 	// prevKV has the IDs of the watches that asked for previous values.
 	prevKV map[int64]bool
 }
 
-// Request rewrites a create request before etcd sees it. A watch that would load more than
-// MaxCatchUpBytes is refused as compacted, which makes clients read the keys again. Request returns
-// the bytes of history that etcd will load.
+// Request rewrites a request to create a watch, before etcd sees it. It returns the size in bytes
+// of the past events that etcd will load for the watch. If that size would exceed MaxCatchUpBytes,
+// Request makes the watch fail with a "compacted" error. Clients respond to that error by reading
+// the keys again.
 func (c *WatchCost) Request(history backend.Backend, r *etcdserverpb.WatchCreateRequest) int {
 	c.mu.Lock()
 	c.pending = append(c.pending, r.GetPrevKv())
 	c.mu.Unlock()
 	r.PrevKv = false
-	// etcd allocates a function slot for each filter, including duplicates and unknown ones.
+	// Remove unknown and duplicate filters, because etcd allocates memory for every filter in the
+	// request.
 	r.Filters = slices.DeleteFunc(r.Filters, func(f etcdserverpb.WatchCreateRequest_FilterType) bool {
 		return f != etcdserverpb.WatchCreateRequest_NOPUT && f != etcdserverpb.WatchCreateRequest_NODELETE
 	})
@@ -110,8 +114,8 @@ func (c *WatchCost) Response(ctx context.Context, store mvcc.ReadView, r *etcdse
 	return nil
 }
 
-// wantsPrevKV tracks the watches that r creates or cancels, and reports whether r's watch asked
-// for previous values.
+// wantsPrevKV reports whether the watch that response r belongs to asked for previous values. If r
+// reports that a watch was created or canceled, wantsPrevKV also updates the set of such watches.
 func (c *WatchCost) wantsPrevKV(r *etcdserverpb.WatchResponse) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

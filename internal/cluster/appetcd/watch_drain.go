@@ -7,9 +7,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// drainedWatch keeps reading a watch stream from etcd while the container is not reading. Otherwise
-// the voter would buffer up to 128 responses of any size for the stalled stream. The responses that
-// drainedWatch buffers count toward the container's limit on unread data (MaxBacklogBytes).
+// drainedWatch keeps reading a watch stream from etcd even while the container is not reading.
+// Otherwise the voter would buffer up to 128 responses of any size for the stalled stream.
+// drainedWatch buffers the responses locally instead, where they count toward the container's limit
+// on unread data (MaxBacklogBytes).
 type drainedWatch struct {
 	etcdserverpb.Watch_WatchClient
 	backlog *Gauge
@@ -17,12 +18,14 @@ type drainedWatch struct {
 	mu      sync.Mutex
 	arrived sync.Cond
 	queue   []*etcdserverpb.WatchResponse
-	// err is returned after all responses in queue.
+	// err is the error that ended the stream. Recv returns it once all queued responses have been
+	// delivered.
 	err error
 }
 
-// drain starts to read from stream. cancel must end the stream; drain calls it when the backlog
-// is full. The caller must call stop.
+// drain starts reading from stream into a local queue. If the container's limit on unread data is
+// reached, drain calls the "cancel" function, which must end the stream. The caller must call the
+// returned "stop" function.
 func drain(stream etcdserverpb.Watch_WatchClient, cancel func(), backlog *Gauge) (d *drainedWatch, stop func()) {
 	d = &drainedWatch{Watch_WatchClient: stream, backlog: backlog}
 	d.arrived.L = &d.mu

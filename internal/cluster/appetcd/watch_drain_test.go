@@ -16,7 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
 
-// stalledStream is a container that creates watches of the key "k" and reads no response.
+// stalledStream simulates a container that creates watches on the key "k" and then reads no
+// responses.
 type stalledStream struct {
 	grpc.ServerStream
 	ctx     context.Context

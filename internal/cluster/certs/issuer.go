@@ -19,8 +19,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// IssueClient signs and records a certificate for a remote administrator. req carries a DER-encoded
-// PKCS #10 request, life is the certificate's lifetime, and by identifies the requester.
+// IssueClient signs a certificate for a remote administrator and records it in the catalog. req
+// carries a DER-encoded PKCS #10 request. The "life" argument is the certificate's lifetime, and
+// the "by" argument identifies the requester.
 func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, life time.Duration, by string) (string, error) {
 	p, err := i.Session()
 	if err != nil {
@@ -56,13 +57,14 @@ func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertif
 	return string(pki.EncodeCertificate(cert)), nil
 }
 
-// clientRetention is how long the record of an expired certificate is kept. Servers whose clocks
-// are behind may still consider the certificate valid.
+// clientRetention is how long the record of a client certificate is kept after the certificate
+// expires. The record is kept because a server whose clock is behind may still consider the
+// certificate valid.
 const clientRetention = 7 * 24 * time.Hour
 
-// dropExpiredClients deletes the records of expired certificates. It keeps the few records of
-// revoked certificates. Otherwise a server whose clock is ahead could delete a revocation, and the
-// certificate would become valid again on servers where it has not expired.
+// dropExpiredClients deletes the records of expired client certificates. It never deletes the
+// record of a revoked certificate, and there are few of those. If a server whose clock is ahead
+// deleted such a record, the other servers would accept the revoked certificate again.
 func dropExpiredClients(ctx context.Context, p *etcd.Session, now time.Time) error {
 	list, err := p.Store.Clients.List(ctx)
 	if err != nil {
@@ -115,9 +117,10 @@ func LoadCA(ctx context.Context, p *etcd.Session, certPEM string) (*pki.CA, erro
 	return pki.FindCA(certPEM, func(name string) ([]byte, error) { return p.Store.GetSecret(ctx, name) })
 }
 
-// Renew signs a new certificate for another server's existing key. It is the voter's side of
-// Renewer.Run. An expired certificate is accepted, because a server belongs to the cluster for as
-// long as it has a record, however long it was off.
+// Renew signs a new certificate for another server's existing key. It runs on a voter and answers
+// the request that Renewer.Run sends. The requester's current certificate may have expired. That is
+// accepted because a server remains in the cluster as long as it has a catalog record, even after a
+// long downtime.
 func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
 	p, err := i.Session()
 	if err != nil {
@@ -156,7 +159,8 @@ func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest
 // Issuer signs client certificates and renewed server certificates, and rotates the CA.
 // All fields are required. It is safe for concurrent use.
 type Issuer struct {
-	// Session returns the session of the running server, or an error if it is not running.
+	// Session returns the local server's state and etcd clients, or an error if that server is not
+	// running.
 	Session func() (*etcd.Session, error)
 	// Now is the wall clock.
 	Now func() time.Time

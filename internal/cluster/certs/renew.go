@@ -24,7 +24,8 @@ import (
 
 // Renewer renews this server's own certificate. All fields are required.
 type Renewer struct {
-	// Session returns the session of the running server, or an error if it is not running.
+	// Session returns the local server's state and etcd clients, or an error if that server is not
+	// running.
 	Session func() (*etcd.Session, error)
 	// Identity returns the current contents of server.json.
 	Identity func() identity.Server
@@ -33,7 +34,7 @@ type Renewer struct {
 	Credentials func() *pki.Credentials
 	// ClientTLS returns the configuration for a connection to the given server.
 	ClientTLS func(serverID string, protocols ...string) *tls.Config
-	// UpdateRecord writes the new certificate's expiry and issuer to this server's record.
+	// UpdateRecord writes the new certificate's expiry and issuer to this server's catalog record.
 	UpdateRecord func(context.Context, *etcd.Session) error
 	// Catalog is this server's member of the catalog etcd, from which a voter reads the CA key.
 	Catalog *etcd.Member
@@ -45,11 +46,12 @@ type Renewer struct {
 	Log      *slog.Logger
 }
 
-// This file renews a server's certificate before it expires, keeping the same key. A server with a
-// replica of the catalog signs its own certificate, and the others ask a voter. The new certificate
-// includes the serial number of the certificate that the server joined with. The server's catalog
-// record identifies the server by that serial number, so no other server needs to be notified of a
-// renewal.
+// This file renews a server's certificate before it expires, keeping the same key. A server that
+// stores the catalog signs its own certificate. Any other server asks a voter.
+//
+// The catalog identifies a server by the serial number of the certificate with which it joined.
+// Each renewed certificate includes that original serial number, so other servers need not be told
+// about a renewal.
 
 const (
 	// renewCheckInterval is the maximum time between checks of the certificate.
@@ -60,14 +62,15 @@ const (
 
 var renewPauses = backoff.Exponential{Initial: 5 * time.Second, Max: time.Hour}
 
-// skewGrace is how long after startup the daemon waits before it renews a certificate that appears
-// valid for longer than the maximum lifetime. If the local clock is behind, every new certificate
-// appears that way, so without this delay it would be renewed again immediately.
+// skewGrace delays the renewal of a certificate whose remaining validity exceeds the maximum
+// lifetime. The daemon renews such a certificate only after it has run for this long. If the local
+// clock is behind, every new certificate appears to be valid for too long. Without the delay, the
+// daemon would renew its certificate continuously.
 const skewGrace = 24 * time.Hour
 
-// renewIn returns the time until a certificate must be renewed, or 0 if renewal is due. A remaining
-// validity above the maximum lifetime is treated as clock skew (see skewGrace). The ran argument is
-// the daemon's uptime.
+// renewIn returns the time until a certificate must be renewed, or 0 if renewal is due. If the
+// certificate's remaining validity exceeds the maximum lifetime, renewIn assumes clock skew (see
+// skewGrace). The "ran" argument is the daemon's uptime.
 func renewIn(expires, now time.Time, ran time.Duration) time.Duration {
 	left := expires.Sub(now)
 	if left > pki.CertificateLifetime+pki.Backdate {
@@ -143,7 +146,8 @@ func (r *Renewer) Renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// etcd reads the file for each connection.
+	// Writing the certificate file is enough to update etcd, which rereads the file for each
+	// connection.
 	if err := r.Dir.Write("server.pem", pki.EncodeCertificate(next.Certificate.Leaf), 0o644); err != nil {
 		return err
 	}
@@ -173,9 +177,10 @@ func (r *Renewer) reissue(ctx context.Context, was *pki.Bundle) (*pki.Bundle, er
 	if err != nil {
 		return nil, err
 	}
-	// Ask the voters first if this server's etcd member has no leader, because the member might
-	// have been removed and be about to stop. Local signing remains the fallback, because the
-	// certificates of all servers might have expired.
+	// The certificate is normally signed locally, with a request to the voters as the fallback.
+	// Reverse that order if this server's etcd member has no leader, because the member may have
+	// been removed and be about to stop. Local signing must remain available, because the
+	// certificates of all servers may have expired.
 	ways := []func(context.Context, *pki.Bundle, []byte) (*x509.Certificate, error){r.signLocally, r.requestRenewal}
 	if r.Catalog.Leaderless() {
 		slices.Reverse(ways)
@@ -190,22 +195,24 @@ func (r *Renewer) reissue(ctx context.Context, was *pki.Bundle) (*pki.Bundle, er
 	return was.WithCertificate(cert, r.Now())
 }
 
-// signLocally signs the certificate with the CA key in this server's etcd. It needs no quorum,
-// because after a long outage of all servers they cannot form a quorum until their certificates are
-// renewed.
+// signLocally signs the certificate with the CA key from this server's own etcd member. It must
+// work without quorum. After a long outage of the whole cluster, the voters cannot form a quorum
+// until their certificates are renewed.
 func (r *Renewer) signLocally(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
 	ca, err := pki.FindCA(string(pki.EncodeCertificate(was.CA())), func(name string) ([]byte, error) { return r.Catalog.Secret(ctx, name) })
 	if err != nil {
 		return nil, err
 	}
 	id := r.Identity()
-	// Only an etcd member can read the CA key, and an etcd member is never confined.
+	// Issue the certificate with the vote role. This server has read the CA key, so it is an etcd
+	// member, and an etcd member is never confined.
 	self := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Address: id.Address, Roles: []argonv1.Role{record.RoleVote}}
 	return ca.IssueServer(request, self, was.Identity.Serial, r.Now())
 }
 
-// requestRenewal tries each voter in turn. Voters identify this server by the certificate in the
-// request and not by a TLS client certificate, which may have expired.
+// requestRenewal asks each voter in turn to renew this server's certificate. A voter identifies
+// this server by the certificate in the request body. It cannot rely on TLS client authentication,
+// because the certificate may have expired.
 func (r *Renewer) requestRenewal(ctx context.Context, was *pki.Bundle, request []byte) (*x509.Certificate, error) {
 	why := errors.New("this server knows no voters to contact")
 	for _, s := range r.Identity().ShuffledVoters() {

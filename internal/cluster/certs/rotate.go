@@ -17,11 +17,13 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// This file implements online CA rotation. The cluster record holds the progress, record.CARotationBlockers
-// lists what blocks the next step, and the leader takes that step.
+// This file implements online CA rotation. The progress of a rotation is stored in the cluster
+// record. The leader takes the next step once record.CARotationBlockers reports that nothing blocks
+// it.
 
-// caCheckInterval is the maximum time between checks for the next step. Polling is needed because a
-// client certificate expires without any record changing.
+// caCheckInterval is the maximum time between checks of whether a CA rotation can take its next
+// step. Polling is needed because the expiry of a client certificate can unblock a step without
+// changing any record.
 const caCheckInterval = time.Minute
 
 // RotateCA starts a CA rotation unless one is in progress, and returns the cluster record.
@@ -43,7 +45,8 @@ func (i *Issuer) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 		return nil, err
 	}
 	certPEM := string(pki.EncodeCertificate(next.Cert))
-	// If no record ends up referring to this key, the next rotation deletes it.
+	// Store the new CA's key first. If the cluster record is then not updated to use this CA, the
+	// next rotation deletes the key.
 	if err := p.Store.PutSecret(ctx, pki.CAKeySecretOf(certPEM), keyPEM); err != nil {
 		return nil, err
 	}
@@ -60,9 +63,9 @@ func (i *Issuer) RotateCA(ctx context.Context) (*argonv1.Cluster, error) {
 			return
 		}
 		c.CaRotation = &argonv1.CaRotation{Started: timestamppb.New(i.Now()), OtherCaCertificatePem: certPEM}
-		// The succession certificate proves that the new CA replaces the old one. Without it,
-		// servers that were left out of an earlier recovery of the cluster could not learn that the
-		// recovered cluster exists.
+		// The succession certificate proves that the new CA replaces the old one. It is needed by
+		// servers that were left out of an earlier disaster recovery. Without it, they could not
+		// learn that the recovered cluster exists.
 		c.SuccessionCertificatesPem = append(c.GetSuccessionCertificatesPem(), string(pki.EncodeCertificate(succession)))
 	})
 }

@@ -17,7 +17,7 @@ const (
 	maxUsage        = 1 << 20
 	maxVolumeStatus = 16 << 10
 	maxEvent        = 16 << 10
-	// maxEvents bounds the events of one call.
+	// maxEvents is the maximum number of events in one RPC.
 	maxEvents = 1000
 	// listCost is the number of bytes charged to a confined server's write rate limit for listing
 	// events. Listing is expensive because it scans the event log.
@@ -48,8 +48,9 @@ func (c call) listSources(ctx context.Context, _ *confinedv1.ListSourcesRequest)
 	return res, nil
 }
 
-// getRecord returns one record. If the record is not assigned to the caller, it is returned without
-// its private fields, so that a server can learn that a machine or volume has been reassigned.
+// getRecord returns one catalog record. If the object is not assigned to the calling server, the
+// record's private fields are omitted. Such a record is still returned so that a server can learn
+// that a machine or volume has been reassigned.
 func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (*confinedv1.GetRecordResponse, error) {
 	var r catalog.Record
 	var err error
@@ -70,7 +71,8 @@ func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (
 	if err != nil {
 		return nil, err
 	}
-	// An empty state is enough, except for a checkpoint, whose visibility depends on other records.
+	// Deciding which fields the caller may see normally needs no other records, so an empty catalog
+	// state is enough. Only a checkpoint needs the real state.
 	st := catalog.NewState()
 	if req.GetKind() == catalog.KindCheckpoint {
 		if st, err = c.state(ctx, true); err != nil {
@@ -101,8 +103,8 @@ func (c call) listEvents(ctx context.Context, req *confinedv1.ListEventsRequest)
 	if err := c.spend(ctx, req, listCost); err != nil {
 		return nil, err
 	}
-	// Allow one scan at a time per server, because a scan holds the event log in memory and the
-	// caller can make that log large.
+	// Allow each calling server only one scan of the event log at a time. A scan holds the log in
+	// memory, and the calling server can inflate the log by adding events.
 	select {
 	case c.scanning <- struct{}{}:
 		defer func() { <-c.scanning }()
@@ -126,8 +128,8 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 		}
 		update = append(update, r)
 	}
-	// Hide a conflict from c.decide, which would retry although newer records cannot resolve the
-	// conflict.
+	// Keep a conflict error in this variable instead of returning it to c.decide. c.decide would
+	// retry with newer records, and newer records cannot resolve a conflict.
 	var conflict error
 	err := c.decide(ctx, func(st *catalog.State) (err error) {
 		if changed, err = checkUpdate(st, c.caller, update); errors.Is(err, catalog.ErrConflict) {

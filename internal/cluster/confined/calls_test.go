@@ -25,7 +25,8 @@ func (kv *stalledKV) Get(ctx context.Context, _ string, _ ...clientv3.OpOption) 
 	return nil, ctx.Err()
 }
 
-// Each scan holds the event log in memory, and the caller can make that log large.
+// A confined server may run only one scan of the event log at a time. Each scan holds the log in
+// memory, and the server can inflate the log by adding events.
 func TestEventLogIsScannedOnceAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())

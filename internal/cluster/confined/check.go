@@ -20,7 +20,8 @@ var errStale = errors.New("the voter's copy of the catalog is older than the rec
 const (
 	// maxRecords bounds the records in one update: a machine, a checkpoint and the machine's disks.
 	maxRecords = 128
-	// maxText bounds a reason or a name that a server writes into a shared record, in bytes.
+	// maxText is the maximum length in bytes of a status reason or a name that a confined server
+	// writes into a shared record.
 	maxText = 4 << 10
 )
 
@@ -36,10 +37,11 @@ type named interface {
 
 // checker validates one catalog update from a confined server.
 //
-// Each rule takes three records: "was" is the current record, "is" is the requested record, and
-// "next" starts as a copy of the current record. The rule copies the fields that the caller may
-// change from the requested record to "next". The update is allowed if "next" then equals the
-// requested record, so a field without a rule cannot be changed.
+// Each rule is a function that takes three versions of a record. The argument "was" is the current
+// record, and "is" is the record that the server wants to write. The argument "next" starts as a
+// copy of the current record. The rule copies each field that the server may change into "next".
+// The update is allowed only if "next" then equals the requested record. A field that no rule
+// copies therefore cannot be changed.
 type checker struct {
 	st     *catalog.State
 	caller string
@@ -90,7 +92,7 @@ func (c checker) record(is named) (named, error) {
 	return nil, denied("update a record of an unknown kind")
 }
 
-// apply runs the rule for one record.
+// apply validates the update of one record with the given rule function.
 func apply[T named](kind string, was, is T, rule func(was, is, next T) error) (named, error) {
 	switch current, read := was.GetMeta().GetRevision(), is.GetMeta().GetRevision(); {
 	case current == 0:
@@ -156,7 +158,8 @@ func checkTimes(m protoreflect.Message) (err error) {
 	return err
 }
 
-// checkReport validates the size and the times of a message that only the caller writes.
+// checkReport validates the size and the timestamps of a message that is written only by the
+// calling server.
 func checkReport(m proto.Message, maxBytes int) error {
 	if size := proto.Size(m); size > maxBytes {
 		return denied("store a %s of %d bytes (limit %d)", m.ProtoReflect().Descriptor().Name(), size, maxBytes)

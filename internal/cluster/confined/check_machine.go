@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// maxStatus limits the size in bytes of a machine's status, and maxPart that of every other
-	// submessage that the machine's server writes. The limits matter because the controller
-	// rewrites many machines in one transaction.
+	// maxStatus limits the size in bytes of a machine's status. maxPart limits the size of each
+	// other submessage that a server writes into a machine's record. The limits matter because the
+	// controller rewrites many machine records in one transaction.
 	maxStatus = 32 << 10
 	maxPart   = 8 << 10
 
@@ -33,9 +33,9 @@ const (
 // runs reports whether a machine, which may be nil, is assigned to the caller.
 func (c checker) runs(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() == c.caller }
 
-// machine lets the assigned server report a machine's status, and lets the source and target of a
-// live migration advance that migration. Only the controller assigns machines and starts
-// migrations.
+// machine validates a confined server's update to a machine record. The assigned server may report
+// the machine's status. The source and target of a live migration may advance that migration. Only
+// the controller assigns machines and starts migrations.
 func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if is.GetSpec() == nil || is.GetRun() == nil || is.GetAssignment() == nil || is.GetStatus() == nil {
 		return denied("remove a part of the record (the machine's spec, run state, assignment or status)")
@@ -63,7 +63,8 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 	)
 }
 
-// migration advances or ends the live migration that the controller has ordered.
+// migration validates an update that advances or ends a live migration. The controller must have
+// ordered that migration.
 func (c checker) migration(was, is, next *argonv1.Machine) error {
 	order, requested := was.GetAssignment().GetMigration(), is.GetAssignment()
 	report := requested.GetLastMigration()
@@ -80,8 +81,8 @@ func (c checker) migration(was, is, next *argonv1.Machine) error {
 		}
 	case !describes(report, was.GetAssignment()):
 	case report.GetFailure() != "":
-		// A drain retries a migration until it sees a failure report for that drain, so the report
-		// must name the current drain.
+		// The migration report must identify the source server's current drain. The drain keeps
+		// retrying the migration until it sees a failure report that identifies this drain.
 		if proto.Equal(report.GetDrainSince(), c.st.Servers.Get(report.GetFromServerId()).GetDrain().GetSince()) {
 			next.Assignment.Migration, next.Assignment.LastMigration = nil, report
 		}
@@ -102,8 +103,9 @@ func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
 		report.GetToServerId() == order.GetToServerId() && report.GetCancelled() == order.GetCancel()
 }
 
-// run lets a server change a machine's desired state to reflect that the guest has powered off, has
-// been suspended or resumed, or has used its one-time boot device.
+// run validates a change to a machine's desired state. A server may change that state only to
+// record what the guest has done: powered off, suspended, resumed, or used its one-time boot
+// device.
 func (c checker) run(was, is, next *argonv1.Machine) {
 	old, requested := was.GetRun(), is.GetRun()
 	switch from, to := old.GetDesired(), requested.GetDesired(); {
@@ -127,9 +129,9 @@ func (c checker) run(was, is, next *argonv1.Machine) {
 	}
 }
 
-// hardware lets the server record the guest's devices, and finish detaching the disks that an
-// operator has asked to detach. It cannot give the guest a volume or a NIC that the machine
-// does not have.
+// hardware validates a change to a machine's recorded devices. The server may report the guest's
+// devices, and may finish detaching a disk at an operator's request. It may not add a volume or a
+// NIC that the machine does not have.
 func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	released := func(id string) bool {
 		return slices.Contains(was.GetRun().GetDetaching(), id) && !slices.Contains(is.GetRun().GetDetaching(), id)
@@ -151,7 +153,8 @@ func (c checker) hardware(was, is, next *argonv1.Machine) error {
 	if err := errors.Join(checkSize(h, known), checkNICs(h, known)); err != nil {
 		return err
 	}
-	// The target of a live migration passes the model to QEMU, which reads CPU options after a comma.
+	// Accept only known CPU model names. The target of a live migration passes the name to QEMU,
+	// which would interpret any text after a comma as CPU options.
 	if model := h.GetCpuModel(); model != "" && record.ProcessorModels()[model] == 0 {
 		return denied("use the unknown CPU model %.64q", model)
 	}
@@ -182,9 +185,9 @@ func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	return nil
 }
 
-// checkNICs refuses a NIC that is in none of the machine's known hardware configurations. The
-// target of a live migration would connect it to user-mode networking, which bypasses the machine's
-// networks and firewall.
+// checkNICs rejects a NIC that does not appear in any of the machine's known hardware
+// configurations. After a live migration, the target server would connect such a NIC to user-mode
+// networking. That would bypass the machine's networks and firewall.
 func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	macs := map[string]bool{}
 	for _, k := range known {
@@ -210,7 +213,8 @@ func disksOf(m *argonv1.Machine) []string {
 	return ids
 }
 
-// checkpoint lets a machine's server take a requested checkpoint.
+// checkpoint validates an update to a checkpoint record. It allows a machine's server to record
+// that it has taken a requested checkpoint.
 func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	m := c.st.Machines.Get(was.GetMachineId())
 	switch {
@@ -243,8 +247,9 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 	return nil
 }
 
-// sameConfiguration reports whether saved equals the current machine record without its status.
-// They must match because restores and clones are made from the saved record.
+// sameConfiguration reports whether the machine record that is saved in a checkpoint equals the
+// current record, ignoring the status. The two must match because restores and clones are made from
+// the saved record.
 func sameConfiguration(saved, current *argonv1.Machine) bool {
 	if saved.GetMeta() == nil {
 		return false

@@ -18,14 +18,15 @@ const (
 	// maxLeaveParallel limits the number of concurrent migrations that a stopping server may
 	// request.
 	maxLeaveParallel = 64
-	// maxCapability is the highest capability value that a server may report.
+	// maxCapability is the highest value of the Capability enum that a server may report.
 	maxCapability = 64
 	// maxRunID limits the length of the IDs with which a server reports its stop and start.
 	maxRunID = 128
 )
 
-// server lets the caller report facts about itself. Its name, labels, zone, roles, ports, etcd
-// membership and certificate serial number are set by operators and voters only.
+// server validates a confined server's update to its own record. The server may report facts about
+// itself. Only operators and voters may set its name, labels, zone, roles, ports, etcd membership
+// and certificate serial number.
 func (c checker) server(was, is, next *argonv1.Server) error {
 	if was.GetMeta().GetId() != c.caller {
 		return denied("change another server")
@@ -77,7 +78,8 @@ func stopAndStart(_, is, next *argonv1.Server) error {
 	return nil
 }
 
-// addresses lets a server move to an address that no other server and no overlay network uses.
+// addresses validates a change to a server's addresses. A new address must not be in use by another
+// server or by an overlay network.
 func (c checker) addresses(was, is, next *argonv1.Server) error {
 	if is.GetAddress() != was.GetAddress() {
 		if err := c.checkAddress(was, is.GetAddress()); err != nil {
@@ -144,7 +146,8 @@ func validKey(key string) bool {
 	return err == nil && len(raw) == 32 && base64.StdEncoding.EncodeToString(raw) == key
 }
 
-// disks lets a server report its disks, but not change an operator's settings on them.
+// disks validates a server's report of its disks. The server may not change the disk settings that
+// an operator has made.
 func disks(was, is, next *argonv1.Server) error {
 	for _, d := range is.GetDisks() {
 		name := record.DiskName(d)
@@ -156,8 +159,9 @@ func disks(was, is, next *argonv1.Server) error {
 	return nil
 }
 
-// capabilities lets a server report its capabilities as a short, sorted set. Placement scans the
-// list, so its length is bounded. Unknown values are allowed because a newer daemon may report them.
+// capabilities validates the list of capabilities that a server reports. The list must be sorted
+// and have no duplicates. It must also be short, because placement scans it. Unknown values are
+// allowed, because a newer daemon may report them.
 func capabilities(_, is, next *argonv1.Server) error {
 	previous := argonv1.Capability_CAPABILITY_UNSPECIFIED
 	for _, c := range is.GetCapabilities() {

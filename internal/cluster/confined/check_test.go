@@ -27,8 +27,9 @@ func wireGuardKey(fill byte) string {
 	return base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{fill}, 32))
 }
 
-// fixture has the confined server "me" and the server "other". Each runs a machine with an attached
-// volume and a requested checkpoint. Server "me" also has replicas of other volumes.
+// fixture returns a catalog with two servers: the confined server "me" and the server "other". Each
+// server runs a machine that has an attached volume and a requested checkpoint. Server "me" also
+// has replicas of other volumes.
 func fixture() *catalog.State {
 	st := catalog.NewState()
 	meta := func(id string) *argonv1.Meta { return &argonv1.Meta{Id: id, Name: id, Revision: 7} }
@@ -73,7 +74,7 @@ func fixture() *catalog.State {
 	return st
 }
 
-// edit returns a changed copy of a record, as "me" would send it.
+// edit returns a changed copy of a record, as the test's confined server would send it.
 func edit[T named](records *catalog.Records[T], id string, change func(T)) named {
 	r := proto.CloneOf(catalog.NewState().Visible("me", records.Get(id)).(T))
 	change(r)

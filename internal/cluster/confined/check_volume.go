@@ -18,8 +18,9 @@ const (
 	maxSnapshotReplicas = 1024
 )
 
-// volume lets a server maintain its own replicas, attach the volumes that it was given, and act as
-// their primary. It cannot add or move replicas, or change a volume's base or settings.
+// volume validates a confined server's update to a volume record. The server may update its own
+// replicas, attach the volumes that it was given, and act as their primary. It may not add or move
+// replicas, or change a volume's base or settings.
 func (c checker) volume(was, is, next *argonv1.Volume) error {
 	c.ownReplicas(was, is, next)
 	switch a := was.GetAttachment(); {
@@ -57,11 +58,13 @@ func (c checker) machineUsing(v *argonv1.Volume) *argonv1.Machine {
 	return nil
 }
 
-// mayAttachWithoutMachine reports whether the caller may attach a volume other than as a machine's
-// disk. That is allowed in two cases. In the first, the volume holds the saved memory of one of the
-// caller's machines. In the second, the attachment is for a resync, snapshot or scrub: no machine
-// on another server may be using the volume, and the caller must be its primary or have an in-sync
-// replica.
+// mayAttachWithoutMachine reports whether the calling server may attach a volume that it does not
+// need as a machine's disk. It may do so if the volume holds the saved memory of one of its
+// machines.
+//
+// The server may also attach the volume for a resync, snapshot or scrub. In that case the server
+// must be the volume's primary or have an in-sync replica, and the volume must not be in use by a
+// machine on another server.
 func (c checker) mayAttachWithoutMachine(v *argonv1.Volume) bool {
 	if cp := c.st.Checkpoints.Get(v.GetCheckpointId()); cp != nil && c.st.UsesCheckpoint(c.caller, cp) {
 		return true
@@ -75,7 +78,8 @@ func (c checker) mayAttachWithoutMachine(v *argonv1.Volume) bool {
 		slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return r.GetServerId() == c.caller })
 }
 
-// attach makes the caller the volume's primary, in the next epoch.
+// attach validates an update that makes the calling server the volume's primary and increments the
+// volume's epoch.
 func (c checker) attach(was, is, next *argonv1.Volume) error {
 	old, machineID := was.GetAttachment(), is.GetAttachment().GetMachineId()
 	m := c.st.Machines.Get(machineID)
@@ -137,7 +141,8 @@ func primary(was, is, next *argonv1.Volume) {
 	}
 }
 
-// addSnapshot lets the primary request one snapshot for each checkpoint that it is taking.
+// addSnapshot validates an update that adds a snapshot to a volume. The primary may request one
+// snapshot for each checkpoint that it is taking.
 func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
 	if len(is.GetSnapshots()) != len(was.GetSnapshots())+1 {
 		return
@@ -153,9 +158,9 @@ func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
 	}
 }
 
-// ownReplicas lets a server update the replicas that the controller has placed on it: it may create
-// them, mark them out of sync and delete them. Once a volume has been attached, only its primary
-// may add a replica to the in-sync set.
+// ownReplicas validates a server's updates to the replicas that the controller has placed on that
+// server. The server may create these replicas, mark them out of sync and delete them. Once a
+// volume has been attached, only its primary may add a replica to the in-sync set.
 func (c checker) ownReplicas(was, is, next *argonv1.Volume) {
 	next.Replicas = slices.DeleteFunc(next.Replicas, func(r *argonv1.Replica) bool {
 		return r.GetServerId() == c.caller && record.BeingRemoved(r) && replica(is, r.GetId()) == nil
@@ -186,7 +191,8 @@ func replica(v *argonv1.Volume, id uint32) *argonv1.Replica {
 	return nil
 }
 
-// image lets a server report on its own copy of an image, and add a copy that one of its replicas needs.
+// image validates a server's update to an image record. The server may report on its own copy of
+// the image. It may also add a copy if one of its replicas needs the image.
 func (c checker) image(was, is, next *argonv1.Image) error {
 	own := func(i *argonv1.ImageCopy) bool { return i.GetServerId() == c.caller }
 	requested := slices.IndexFunc(is.GetCopies(), own)

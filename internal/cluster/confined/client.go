@@ -17,14 +17,16 @@ import (
 )
 
 const (
-	// callTimeout bounds a unary call, as package catalog bounds a request to etcd.
+	// callTimeout is the timeout for a unary RPC. It corresponds to the timeout that package
+	// catalog applies to an etcd request.
 	callTimeout = 5 * time.Second
 	// readRetry is the pause before a read is repeated at the next voter.
 	readRetry = 25 * time.Millisecond
 )
 
-// Client calls a voter's Gateway over the connection of an etcd client, and so shares that client's
-// failover between voters. It implements catalog.Remote and is safe for concurrent use.
+// Client calls a voter's Gateway. It uses an etcd client's connection, so it fails over between
+// voters together with that etcd client. Client implements catalog.Remote and is safe for
+// concurrent use.
 type Client struct{ conn grpc.ClientConnInterface }
 
 // NewClient returns a Client that uses conn.
@@ -126,7 +128,8 @@ func (c *Client) StartAppEtcd(ctx context.Context) error {
 	return c.write(ctx, "StartAppEtcd", &confinedv1.StartAppEtcdRequest{}, &confinedv1.StartAppEtcdResponse{})
 }
 
-// GrantLease replaces the caller's lease record and returns the new etcd lease that holds it.
+// GrantLease creates an etcd lease for the calling server and returns its ID. It replaces the
+// server's lease record in the catalog with l, which is attached to the new etcd lease.
 func (c *Client) GrantLease(ctx context.Context, l *argonv1.Lease) (clientv3.LeaseID, error) {
 	res := &confinedv1.GrantLeaseResponse{}
 	err := c.write(ctx, "GrantLease", &confinedv1.GrantLeaseRequest{Lease: l}, res)

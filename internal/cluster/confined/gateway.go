@@ -18,8 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// The write budget of one server at one voter, in bytes. It keeps a server from filling etcd's
-// history. A call counts as at least minWrite, and waits when the budget is used up.
+// These constants define the write rate limit, in bytes, that each voter applies to each confined
+// server. The limit keeps a server from filling etcd's history. Each call counts as at least
+// minWrite bytes. A call that exceeds the limit waits.
 const (
 	writeRate  = 256 << 10 // per second
 	writeBurst = 16 << 20
@@ -30,14 +31,15 @@ const (
 // older view is synchronised before it is used to validate a request.
 const maxViewLag = 2 * time.Second
 
-// Backend is one voter's access to the catalog.
+// Backend holds the handles through which one voter accesses the catalog.
 type Backend struct {
 	Store *catalog.Store
 	// View holds the whole catalog. It is nil while the voter starts.
 	View *catalog.View
-	// Leases is the voter's own etcd member.
+	// Leases is the lease service of the voter's own etcd member.
 	Leases etcdserverpb.LeaseServer
-	// StartAppEtcd chooses the voter that starts the app etcd, unless one has been chosen.
+	// StartAppEtcd selects a voter to start the app etcd. It does nothing if a voter has already
+	// been selected.
 	StartAppEtcd func(context.Context, *catalog.Store, *catalog.State) error
 }
 
@@ -48,7 +50,7 @@ type Gateway struct {
 	Backend func() (Backend, error)
 	// Caller returns the ID of the authenticated server that makes a call.
 	Caller func(context.Context) string
-	// Refused is called for each call that breaks a rule.
+	// Refused is called for each RPC that fails the gateway's validation rules.
 	Refused func(serverID, method string, err error)
 
 	allowances sync.Map // server ID to *allowance
@@ -159,7 +161,8 @@ func (g *Gateway) begin(ctx context.Context) (call, error) {
 	return call{Backend: backend, caller: caller, allowance: a.(*allowance), sync: &g.sync}, nil
 }
 
-// spend charges a request to the caller's budget. It counts as at least minBytes.
+// spend counts a request against the calling server's write rate limit. The request counts as at
+// least minBytes.
 func (c call) spend(ctx context.Context, req proto.Message, minBytes int) error {
 	if err := c.budget.WaitN(ctx, max(proto.Size(req), minBytes)); err != nil {
 		return status.Errorf(codes.Unavailable, "server %s has exceeded its write rate of %d bytes per second", c.caller, writeRate)
@@ -184,9 +187,9 @@ func (c call) state(ctx context.Context, fresh bool) (*catalog.State, error) {
 	return st, nil
 }
 
-// decide runs the check function on the voter's cached view of the catalog. That view may be older
-// than the caller's, so decide refuses a request only if the check also fails on the newest
-// records.
+// decide runs the "check" function on the voter's cached view of the catalog. That view may be
+// older than the calling server's view. If the check fails, decide therefore repeats it on the
+// newest records, and refuses the request only if it fails again.
 func (c call) decide(ctx context.Context, check func(*catalog.State) error) error {
 	st, err := c.state(ctx, false)
 	if err != nil || check(st) == nil {

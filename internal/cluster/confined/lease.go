@@ -18,10 +18,10 @@ import (
 // maxLeaseTTL is the longest lease that a cluster can be configured with.
 const maxLeaseTTL = time.Minute
 
-// These constants limit the live leases of one server at one voter. Limiting grants and renewal
-// streams is enough, because a lease expires within maxLeaseTTL unless a stream renews it. A server
-// normally has one lease and one stream. The limits leave room for its retries, and for streams on
-// dead connections that the voter has not detected yet.
+// These constants limit the number of live leases that one server can have at one voter. They do so
+// by limiting lease grants and renewal streams, because a lease that no stream renews expires
+// within maxLeaseTTL. A server normally has one lease and one stream. The limits leave room for
+// retries, and for streams on dead connections that the voter has not detected yet.
 const (
 	grantRate         = 2 // per second
 	grantBurst        = 64
@@ -70,8 +70,9 @@ func (g *Gateway) renewLease(_ any, stream grpc.ServerStream) error {
 	return c.Leases.LeaseKeepAlive(&renewalServer{ServerStream: stream, gateway: g})
 }
 
-// renewalServer forwards renewals to etcd if they are for the caller's own lease. It checks
-// ownership once per stream, so a renewal costs the same as a direct one.
+// renewalServer forwards lease renewals to etcd, but only for the calling server's own lease. It
+// checks the lease's owner once per stream, so each renewal costs no more than a direct renewal in
+// etcd.
 type renewalServer struct {
 	grpc.ServerStream
 	gateway *Gateway
@@ -96,9 +97,9 @@ func (r *renewalServer) Send(res *etcdserverpb.LeaseKeepAliveResponse) error {
 	return r.SendMsg(&confinedv1.RenewLeaseResponse{TtlSeconds: res.GetTTL()})
 }
 
-// checkOwner returns an error unless the caller's lease record is attached to the lease. It first
-// reads from the local etcd member. That read needs no quorum, but it can miss a lease that was
-// just granted.
+// checkOwner returns an error unless the given etcd lease belongs to the calling server, meaning
+// that the server's lease record is attached to it. checkOwner first reads from the local etcd
+// member. That read needs no quorum, but it can miss a lease that was just granted.
 func (r *renewalServer) checkOwner(id clientv3.LeaseID) error {
 	c, err := r.gateway.begin(r.Context())
 	if err != nil {

@@ -5,21 +5,22 @@ import (
 	"sync/atomic"
 )
 
-// sharedSync lets concurrent calls share one synchronisation of the voter's view. Each
-// synchronisation interrupts the view's watch loop, so one per call would make a view that lags
-// fall further behind. The zero value is ready, and safe for concurrent use.
+// sharedSync lets concurrent RPCs share one call to View.Sync on the voter. Each Sync interrupts
+// the view's watch loop. If every RPC made its own Sync call, a lagging view would fall even
+// further behind. The zero value is ready to use and is safe for concurrent use.
 type sharedSync struct {
 	latest atomic.Pointer[syncRound]
 }
 
-// syncRound is one synchronisation. succeeded is valid once done is closed.
+// syncRound is one synchronisation of the voter's view. Its "succeeded" field is valid once its
+// "done" channel is closed.
 type syncRound struct {
 	done      chan struct{}
 	succeeded bool
 }
 
-// do runs the sync function, or waits for a concurrent caller's run of it. It returns nil once a
-// run has succeeded that started after do was called.
+// do runs the "sync" function, or shares the result of a run that a concurrent caller starts. It
+// returns nil once a run has succeeded. A run that started before do was called does not count.
 func (s *sharedSync) do(ctx context.Context, sync func(context.Context) error) error {
 	// Do not rely on a synchronisation that has already started, because it may miss a write that
 	// this caller has seen.

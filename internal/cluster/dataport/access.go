@@ -11,8 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// maxDataConnections limits the connections of one confined server (docs/decisions/0066). It covers
-// replicas, NATS tunnels and forwarded ports.
+// maxDataConnections limits the number of connections from one confined server to the data port
+// (docs/decisions/0066). The limit covers connections for replication, NATS tunnels and forwarded
+// ports.
 const maxDataConnections = 8192
 
 // allow is like AllowServer, but synchronizes the view before it rejects a peer, because the peer
@@ -58,8 +59,9 @@ func Limited(st *catalog.State, serverID string) bool {
 	return st == nil || !st.Servers.Has(serverID) || record.Confined(st.Servers.Get(serverID))
 }
 
-// withinLimit calls serve and returns true. If maxDataConnections applies to the server and the
-// server has reached that limit, it returns false without calling serve.
+// withinLimit calls the "serve" function and returns true, unless the given server has too many
+// connections. If the server is subject to maxDataConnections and has reached that limit,
+// withinLimit only returns false.
 func (d *Port) withinLimit(serverID string, serve func()) bool {
 	if d.limited(serverID) {
 		if !d.connections.Acquire(serverID, 1, maxDataConnections) {

@@ -17,9 +17,9 @@ import (
 // yet.
 const listenRetryInterval = time.Second
 
-// Serve serves the data port on the given listener and, if address is not empty, on that data
-// address too. The data address may be assigned after the server starts, so Serve retries it in the
-// background.
+// Serve accepts data port connections on the given listener. If address is not empty, Serve also
+// listens on that dedicated data address. The host may acquire that address only after the server
+// has started, so Serve keeps trying to listen on it in the background.
 func (d *Port) Serve(ctx context.Context, ordinary net.Listener, address string, listen func(address string) (net.Listener, error)) error {
 	var link sync.WaitGroup
 	defer link.Wait()

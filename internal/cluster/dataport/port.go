@@ -21,17 +21,17 @@ type Port struct {
 	// allow returns the peer's server ID, or an error if the peer is not currently a server of this
 	// cluster.
 	allow func(context.Context, tls.ConnectionState) (serverID string, err error)
-	// revoked reports whether an accepted peer would now be rejected. changed is closed when the
-	// result may differ.
+	// revoked reports whether a peer that was accepted earlier would now be rejected. The returned
+	// channel is closed when the answer may have changed.
 	revoked func(tls.ConnectionState) (is bool, changed <-chan struct{})
-	// serve has one handler per protocol. A handler owns its connection, closes it, and returns
-	// soon after ctx is done.
+	// serve maps each ALPN protocol to its handler. A handler must close its connection, and must
+	// return soon after ctx is done.
 	serve map[string]Handler
 	log   *slog.Logger
 	// limited reports whether maxDataConnections applies to a server.
 	limited     func(serverID string) bool
 	connections peerlimit.Counter
-	// pending counts a connection until allow has accepted its peer.
+	// pending counts and limits the connections whose peer has not been authenticated yet.
 	pending *peerlimit.Pending
 }
 
@@ -41,7 +41,8 @@ type Handler func(ctx context.Context, conn *tls.Conn, serverID string)
 
 // Options configures a Port.
 type Options struct {
-	// TLS must require client certificates and list the protocols of Handlers.
+	// TLS is the port's TLS configuration. It must require client certificates, and must list each
+	// ALPN protocol in Handlers.
 	TLS *tls.Config
 	// View is used to check that a peer is a member of the cluster.
 	View *catalog.View
@@ -119,8 +120,8 @@ func (d *Port) dispatch(ctx context.Context, pending *peerlimit.PendingConn) {
 	}
 }
 
-// whileAllowed runs serve, and cancels it if the peer is removed from the cluster. A compromised
-// server would not disconnect voluntarily.
+// whileAllowed runs the "serve" function, and cancels its context if the peer is removed from the
+// cluster. The cancellation is needed because a compromised peer would not disconnect voluntarily.
 func (d *Port) whileAllowed(ctx context.Context, state tls.ConnectionState, serve func(context.Context)) {
 	var watching sync.WaitGroup
 	defer watching.Wait()

@@ -26,9 +26,9 @@ type hostAddress struct {
 	up bool
 }
 
-// FindAddress guesses the address at which other servers reach this one, using the source address
-// of the route to them. The towards argument is another server's API address, as "host" or
-// "host:port", or empty if none is known yet. The result is never a loopback address.
+// FindAddress guesses the address at which other servers can reach this server. It uses the source
+// address of the route to those servers. The "towards" argument is another server's API address, as
+// "host" or "host:port", or is empty if none is known yet. The result is never a loopback address.
 func FindAddress(ctx context.Context, towards string) (string, error) {
 	all, err := hostAddresses()
 	if err != nil {
@@ -48,10 +48,10 @@ func FindAddress(ctx context.Context, towards string) (string, error) {
 	return ip.String(), nil
 }
 
-// pickAddress returns the first usable address in routed. Each entry of routed is the source
-// address that the kernel chose for one route, or the zero Addr if that route does not exist. If no
-// entry is usable, pickAddress returns the only usable address on an interface that is up,
-// preferring IPv4 to IPv6.
+// pickAddress chooses this host's address. The "routed" list holds the source address that the
+// kernel chose for each route, or the zero Addr for a route that does not exist. pickAddress
+// returns the first usable address in that list. If there is none, it considers the interfaces that
+// are up, and returns their usable address if there is only one. IPv4 is preferred to IPv6.
 func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 	for _, ip := range routed {
 		if ip = normalizeAddr(ip); usable(ip) {
@@ -126,25 +126,28 @@ func sourceAddrFor(ctx context.Context, hostPort string) netip.Addr {
 }
 
 const (
-	// addressTimeout is how long a member waits for its address before it adopts another address of
-	// the host. The network may come up after the server starts.
+	// addressTimeout is how long a server waits for its recorded IP address to appear on the host.
+	// After that, it adopts another address of the host. The wait is needed because the network may
+	// come up after the server starts.
 	addressTimeout      = 30 * time.Second
 	addressPollInterval = time.Second
 )
 
-// addressWait waits for a member's address to appear, and detects that it has changed.
+// addressWait waits for a server's recorded IP address to appear on the host, and detects whether
+// the host has a different address instead.
 type addressWait struct {
 	listAddresses func() ([]hostAddress, error)
-	// find returns a replacement address. If it is nil, no other address is acceptable.
+	// find returns another address of the host, to use if the expected address does not appear. If
+	// find is nil, only the expected address is acceptable.
 	find           func(ctx context.Context) (string, error)
 	timeout, pause time.Duration
 	log            *slog.Logger
 }
 
-// AwaitAddress waits until a member's address is assigned to this host, and returns it. If the
-// address is still missing after a timeout and the host has an unambiguous other one, AwaitAddress
-// assumes that the host was renumbered and returns the new address. A host name is returned
-// immediately, because DNS resolves it.
+// AwaitAddress waits until this server's recorded address, "own", is assigned to this host, and
+// returns that address. If the address is still missing after a timeout, the host may have been
+// renumbered. AwaitAddress then returns the host's new address, provided that the choice is
+// unambiguous. If "own" is a host name, it is returned immediately, because DNS resolves it.
 func AwaitAddress(ctx context.Context, own string, log *slog.Logger) (string, error) {
 	w := newAddressWait(log)
 	w.find = func(ctx context.Context) (string, error) { return FindAddress(ctx, "") }

@@ -59,8 +59,8 @@ func TestPickAddress(t *testing.T) {
 	}
 }
 
-// TestAwaitAddress checks that a member waits for a missing address, and adopts another one only
-// after the timeout and only if the choice is unambiguous.
+// TestAwaitAddress checks that a server waits if its recorded address is missing from the host. The
+// server adopts another address only after the timeout, and only if the choice is unambiguous.
 func TestAwaitAddress(t *testing.T) {
 	has := func(ips ...string) (all []hostAddress) {
 		for _, ip := range ips {

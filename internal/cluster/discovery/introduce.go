@@ -34,24 +34,25 @@ type Introducer struct {
 	// RecordedAsConfined reports whether a server was confined according to its last known catalog
 	// record.
 	RecordedAsConfined func(serverID string) bool
-	// Learn stores an address at which a server has authenticated itself. byOperator is set if an
-	// operator supplied the address.
+	// Learn stores another server's address, after that server has authenticated itself. byOperator
+	// is set if an operator supplied the address.
 	Learn func(news identity.Endpoint, byOperator bool) error
 	Log   *slog.Logger
 }
 
-// This file lets servers find each other when their addresses have changed and the voters, and so
-// the catalog, are unreachable. Two servers exchange addresses with the Introduce RPC. A server
-// accepts another server's address only from that server itself, authenticated by its certificate:
-// either that server answers at the address, or it calls and announces the address. An address
-// reported by a third server is only a candidate to try.
+// This file lets servers find each other after their addresses have changed, even while the catalog
+// is unreachable. Two servers exchange addresses with the Introduce RPC.
+//
+// A server trusts a peer's address only if the peer itself confirms it, authenticated by its
+// certificate. The peer does so either by answering at that address, or by calling and announcing
+// the address. An address that a third server reports is only a candidate to try.
 
 const (
 	// introduceTimeout bounds one Introduce RPC, including connection setup.
 	introduceTimeout = 3 * time.Second
 	// seekInterval is the delay between rounds of Introduce calls while the catalog is unreachable.
-	// introduceInterval is the delay between the leader's rounds of Introduce calls to servers that
-	// have no lease.
+	// introduceInterval is the corresponding delay on the leader, which calls the servers that have
+	// no lease.
 	seekInterval      = time.Second
 	introduceInterval = 5 * time.Second
 	// maxConcurrentIntroductions limits the Introduce calls in flight.
@@ -61,8 +62,8 @@ const (
 	maxIntroduction = 1 << 20
 )
 
-// Introduce records the caller's address, and returns the addresses that this server knows. The who
-// argument is the identity in the caller's certificate.
+// Introduce records the calling server's address, and returns the server addresses that this server
+// knows. The "who" argument is the identity in the caller's certificate.
 func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	id := i.Identity()
 	if id.ServerID == "" {
@@ -72,9 +73,9 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 	if who.Kind != pki.KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
 		return nil, fmt.Errorf("invalid address announcement for server %q at %q: a server may announce only its own valid address", caller.ServerID, caller.Address)
 	}
-	// Do not save the address of a confined server. The catalog cannot be reached through such a
-	// server, and saving its address would let it force repeated disk writes, each of which holds
-	// the cluster.Member's lock.
+	// Do not save the address of a confined server. The address is of no use, because the catalog
+	// cannot be reached through such a server. Saving it would also let that server force repeated
+	// disk writes, each of which holds the cluster.Member's lock.
 	if !who.Confined && !i.RecordedAsConfined(who.ID) {
 		if err := i.Learn(caller, false); err != nil {
 			return nil, err
@@ -123,7 +124,8 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 	}
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
 	defer transport.CloseIdleConnections()
-	// A redirect to an http URL would leave TLS, and could reach this server's loopback interface.
+	// Do not follow redirects. A redirect to an http URL would bypass TLS, and could reach this
+	// server's loopback interface.
 	direct := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	c := argonv1connect.NewServerServiceClient(direct, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
 	res, err := c.Introduce(ctx, connect.NewRequest(&argonv1.IntroduceRequest{Self: id.Self().Proto()}))
@@ -147,8 +149,8 @@ func introductionError(hostPort string, err error) error {
 	return fmt.Errorf("no server of this cluster responds at %s: %w", hostPort, err)
 }
 
-// Seek repeatedly exchanges addresses with the servers saved in server.json, and with the servers
-// that those report, until ctx is done.
+// Seek repeatedly exchanges addresses with other servers until ctx is done. It contacts the servers
+// that are saved in server.json, and any further servers that it learns about from them.
 func (i *Introducer) Seek(ctx context.Context) {
 	hints := map[string]identity.Endpoint{}
 	for ctx.Err() == nil {
@@ -188,9 +190,9 @@ func (i *Introducer) Seek(ctx context.Context) {
 	}
 }
 
-// IntroduceToLostServers repeatedly sends this server's address to the servers that have no lease,
-// until ctx is done. They may be unable to find the catalog because the voters' addresses have
-// changed. It runs on the leader.
+// IntroduceToLostServers runs on the leader until ctx is done. It repeatedly sends the leader's
+// address to the servers that have no lease. Those servers may be unable to find the catalog
+// because the voters' addresses have changed.
 func (i *Introducer) IntroduceToLostServers(ctx context.Context, view *catalog.View) error {
 	for ctx.Err() == nil {
 		st := view.State()

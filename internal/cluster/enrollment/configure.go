@@ -34,8 +34,9 @@ func (e *Enrollment) Join(ctx context.Context, req *argonv1.JoinRequest) (*argon
 	})
 }
 
-// configure makes this server a cluster member and waits until it is ready. It uses the requested
-// address or, if that is empty, the local address on the route to the server at peerAddress.
+// configure makes this server a cluster member and waits until the server is ready. The server uses
+// the requested address. If none was requested, it uses the local address from which it would
+// connect to peerAddress.
 func configure[R any](ctx context.Context, e *Enrollment, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
 	e.configuring.Lock()
 	defer e.configuring.Unlock()
@@ -53,9 +54,9 @@ func configure[R any](ctx context.Context, e *Enrollment, requested, peerAddress
 	}
 }
 
-// applyMembership opens the server's ports and then calls the do function, which performs the Init
-// or Join. The ports are opened first so that they are listening before the server's address is
-// announced to other servers. The caller must hold e.configuring.
+// applyMembership opens the server's ports and then calls the "do" function, which performs the
+// Init or Join. The ports must be listening before the server's address is announced to other
+// servers. The caller must hold e.configuring.
 func applyMembership[R any](ctx context.Context, e *Enrollment, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
 	if chans.IsClosed(e.listening) {
 		res, err := do(requested)
@@ -83,9 +84,9 @@ func applyMembership[R any](ctx context.Context, e *Enrollment, requested, peerA
 	return res, err
 }
 
-// markConfigured signals that the components that need cluster membership may start, if the server
-// has been admitted to the cluster. A join can fail after admission; the server is then a member
-// and keeps retrying its startup.
+// markConfigured signals that this server belongs to a cluster, so that the components that need a
+// cluster can start. It does nothing unless the server has been admitted. If a join fails after
+// admission, the server is still a member and keeps retrying its startup.
 func (e *Enrollment) markConfigured() {
 	if e.opts.Member.Configured() && !chans.IsClosed(e.configured) {
 		close(e.configured)

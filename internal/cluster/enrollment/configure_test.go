@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
-// A join that fails after the server was admitted leaves it configured as a member. A join that
-// fails earlier leaves no state and can be retried.
+// If a join fails after the server was admitted, the server stays configured as a member of the
+// cluster. If the join fails before admission, no state is left behind and the join can be retried.
 func TestHalfJoined(t *testing.T) {
 	member, err := cluster.Open(cluster.Options{
 		Dir: t.TempDir(), Address: fmt.Sprintf("127.%d.%d.1", 64+rand.IntN(128), rand.IntN(256)),

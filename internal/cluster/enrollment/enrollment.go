@@ -1,6 +1,7 @@
-// Package enrollment handles the requests that set a running server's cluster and addresses: Init,
-// Join, Readdress and SetDataAddress. It chooses the address, opens the ports before the address is
-// announced, and signals when the server's components may start or must restart.
+// Package enrollment handles the requests that make a running server part of a cluster or change
+// its addresses: Init, Join, Readdress and SetDataAddress. It chooses the server's address, and
+// opens the ports before the address is announced. It also signals when the server's components may
+// start or must restart.
 //
 // Package cluster creates and joins clusters. Package daemon serves the ports and runs the
 // components.
@@ -46,10 +47,10 @@ func (l *Listeners) Close() {
 // cluster. Open must return before the server accepts requests.
 type Enrollment struct {
 	opts Options
-	// listening is closed once the ports are open. configured is closed once the server belongs to
-	// a cluster.
+	// listening is a channel that is closed once the server's ports are open. The "configured"
+	// channel is closed once the server belongs to a cluster.
 	listening, configured chan struct{}
-	// address and listeners do not change once listening is closed.
+	// address and listeners do not change after the "listening" channel is closed.
 	address   string
 	listeners *Listeners
 	// configuring serializes Init and Join.
@@ -83,7 +84,8 @@ func (e *Enrollment) Close() {
 	}
 }
 
-// setListeners publishes the listeners so that they are served. It must be called only once.
+// setListeners stores the listeners and signals that the daemon can serve them. It must be called
+// only once.
 func (e *Enrollment) setListeners(l *Listeners) {
 	e.listeners = l
 	close(e.listening)
@@ -92,10 +94,12 @@ func (e *Enrollment) setListeners(l *Listeners) {
 // Listening returns a channel that is closed once the ports are open.
 func (e *Enrollment) Listening() <-chan struct{} { return e.listening }
 
-// Listeners returns the open ports. It may be called only after Listening is closed.
+// Listeners returns the server's open listeners. It may be called only after the channel returned
+// by Listening is closed.
 func (e *Enrollment) Listeners() *Listeners { return e.listeners }
 
-// Address returns the server's address. It may be called only after Listening is closed.
+// Address returns the server's address. It may be called only after the channel returned by
+// Listening is closed.
 func (e *Enrollment) Address() string { return e.address }
 
 // Configured returns a channel that is closed once the server belongs to a cluster.

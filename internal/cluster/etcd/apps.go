@@ -66,8 +66,9 @@ func (k *AppClient) Close() error {
 	return k.client.Close()
 }
 
-// RequestAppEtcd chooses the voter that will bootstrap the app etcd, which stores app data, and
-// records the choice. It does nothing if that etcd exists or a live voter has already been chosen.
+// RequestAppEtcd chooses the voter that will bootstrap the app etcd, and records that choice in the
+// catalog. It does nothing if the app etcd already exists, or if a voter that is still alive has
+// already been chosen.
 func RequestAppEtcd(ctx context.Context, store *catalog.Store, st *catalog.State) error {
 	begins := func(c *argonv1.Cluster) bool {
 		return slices.ContainsFunc(c.GetAppEtcd().GetMembers(), func(one *argonv1.AppEtcdMember) bool {

@@ -19,8 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// refusalObserver detects that a voter has rejected a request because this server was removed or is
-// confined, and records that fact in the credentials.
+// refusalObserver watches etcd responses for errors that say that this server was removed or is
+// confined. It records that status in the server's pki.Credentials.
 type refusalObserver struct{ creds *pki.Credentials }
 
 // A server without the vote role is confined (docs/decisions/0053 and 0066). No voter's etcd

@@ -27,16 +27,18 @@ import (
 // dataLockTimeout is the timeout for locking etcd's database, which no other process should hold.
 const dataLockTimeout = 5 * time.Second
 
-// ReaddressMembers rewrites the members' peer URLs in the data of a stopped etcd. urls is keyed by
-// server ID. etcd itself changes peer URLs only with quorum, which is impossible while the members
-// cannot find each other (docs/decisions/0024). The change affects only this member, and leaves
-// the membership and the committed data unchanged.
+// ReaddressMembers rewrites the peer URLs of etcd members in the data directory of a stopped etcd.
+// urls is keyed by server ID. The change affects only the local member. The set of members and the
+// committed data stay the same.
+//
+// The data must be edited offline because a running etcd needs quorum to change a peer URL. There
+// is no quorum while the members cannot find each other (docs/decisions/0024).
 func ReaddressMembers(data string, urls map[string]string) error {
 	path := datadir.ToBackendFileName(data)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil // Only the WAL exists.
 	}
-	// These are the options that etcd uses.
+	// Open the database with the same options that etcd uses.
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: dataLockTimeout, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType})
 	if err != nil {
 		return fmt.Errorf("open etcd database in %s: %w", data, err)
@@ -48,8 +50,8 @@ func ReaddressMembers(data string, urls map[string]string) error {
 	return nil
 }
 
-// changeMembers updates the members' peer URLs. If any URL changes, it calls the before callback
-// ahead of writing to the database.
+// changeMembers updates the peer URLs of the etcd members in db. If any URL changes, it calls the
+// "before" callback first and then writes to the database.
 func changeMembers(db *bbolt.DB, urls map[string]string, before func(appliedState) error) error {
 	changed := map[string][]byte{}
 	at := appliedState{members: &raftpb.ConfState{}}
@@ -109,9 +111,9 @@ func decodeUint64(b []byte) uint64 {
 	return binary.BigEndian.Uint64(b)
 }
 
-// snapshotWAL writes a snapshot record to the WAL at the applied index, as etcd does every few
-// thousand entries. Otherwise etcd would replay the earlier entries at startup and restore the old
-// addresses in them.
+// snapshotWAL writes a snapshot record to the WAL at the index of the last applied entry. etcd
+// writes the same kind of record every few thousand entries. Without the record, etcd would replay
+// earlier entries at startup, and those entries would restore the members' old addresses.
 func snapshotWAL(data string, at appliedState) error {
 	dir := filepath.Join(data, "member", "wal")
 	log, state, entries, err := openWAL(dir)
@@ -156,8 +158,9 @@ func openWAL(dir string) (*wal.WAL, *raftpb.HardState, []*raftpb.Entry, error) {
 	return log, state, entries, nil
 }
 
-// HasData reports whether the directory contains etcd data. It removes the leftovers of a member
-// that never finished joining, because etcd would bootstrap a new cluster from them.
+// HasData reports whether the directory contains etcd data. If an etcd member never finished
+// joining, HasData removes its leftover files, because etcd would bootstrap a new cluster from
+// those files.
 func HasData(data string) (bool, error) {
 	if !identity.Exists(data) {
 		return false, nil

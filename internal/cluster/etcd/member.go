@@ -16,12 +16,12 @@ import (
 // for app data (see apps.go).
 type Member struct {
 	log *slog.Logger
-	// The member has its own lock, because stopping etcd is slow.
+	// mu guards only this etcd member. It is a separate lock because stopping etcd is slow.
 	mu sync.Mutex
 	// data is etcd's data directory, or empty if it is not known yet.
 	data string
-	// etcd is nil if etcd is not running. id is the ID of the member that owns the data, or 0 if
-	// that is unknown.
+	// etcd is the running etcd server, or nil if none is running. The id field is the etcd member
+	// ID to which the data directory belongs, or 0 if that ID is unknown.
 	etcd *Server
 	id   uint64
 	// trusted lists the IDs of the CAs that etcd was started with.
@@ -38,7 +38,8 @@ func (s *Member) Start(ctx context.Context, c Config) error {
 	return s.startLocked(ctx, c)
 }
 
-// Restart stops and starts etcd under one lock, so that callers never observe it as stopped.
+// Restart stops etcd and starts it again. It holds the lock throughout, so that callers never see
+// etcd as stopped.
 func (s *Member) Restart(ctx context.Context, c Config) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,8 +141,8 @@ func (s *Member) Failed() <-chan struct{} {
 	return s.etcd.failed
 }
 
-// ID returns this server's etcd member ID, or 0 if it is not a member. failed is set if etcd
-// stopped unexpectedly or could not be restarted.
+// ID returns this server's etcd member ID, or 0 if the server is not an etcd member. The result
+// "failed" is true if etcd stopped unexpectedly or could not be restarted.
 func (s *Member) ID() (id uint64, failed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,8 +162,9 @@ func (s *Member) Leading() *Server {
 	return s.etcd
 }
 
-// Term returns the Raft term if this server's etcd is the leader, and 0 otherwise. elected is
-// closed when the leader changes, and is nil if etcd is not running.
+// Term returns the Raft term if this server's etcd member is the Raft leader, and 0 otherwise. The
+// returned channel is closed when the Raft leader changes. The channel is nil if etcd is not
+// running.
 func (s *Member) Term() (term uint64, elected <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

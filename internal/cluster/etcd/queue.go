@@ -14,16 +14,16 @@ import (
 
 const (
 	// maxConcurrentWrites is the number of small writes that a voter's etcd processes concurrently.
-	// It is large enough for writes to share each disk sync. maxSmallWriteOps is the maximum number
-	// of operations in a small write.
+	// It is large enough that several writes can share one disk sync. A write counts as small if it
+	// has at most maxSmallWriteOps operations.
 	maxConcurrentWrites = 32
 	maxSmallWriteOps    = 8
 )
 
-// queueWrites returns an interceptor that queues small writes before they reach etcd, because
-// waiting in the queue is cheaper than waiting inside etcd. Thousands of such writes arrive at once
-// after the loss of a rack. Requests for leases, for the leader election and for the leader's
-// batched writes bypass the queue, because they must not be delayed.
+// queueWrites returns an interceptor that queues small writes before they reach etcd. Thousands of
+// such writes arrive at once after a rack fails, and a write that waits in this queue costs less
+// than one that waits inside etcd. Urgent requests bypass the queue: lease requests, leader
+// election requests and the leader's batched writes.
 func queueWrites() grpc.UnaryServerInterceptor {
 	slots := make(chan struct{}, maxConcurrentWrites)
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
@@ -42,8 +42,8 @@ func queueWrites() grpc.UnaryServerInterceptor {
 	}
 }
 
-// localClient returns a client for the key-value calls of a member in this process. Its
-// transactions wait in the same queue as those that arrive over the network.
+// localClient returns a key-value client for an etcd member that runs in this process. The client's
+// transactions wait in the same queue as transactions that arrive over the network.
 func localClient(ctx context.Context, s *etcdserver.EtcdServer, queue grpc.UnaryServerInterceptor) *clientv3.Client {
 	cli := clientv3.NewCtxClient(ctx)
 	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(queuedKV{v3rpc.NewQuotaKVServer(s), queue}), cli)

@@ -12,8 +12,8 @@ import (
 // reserveAhead is the disk space in bytes that is reserved for the growth of etcd's database.
 const reserveAhead = 16 << 20
 
-// ReserveFile preallocates disk space for the database of this server's etcd. The file is sparse,
-// and etcd exits the process if a block cannot be allocated.
+// ReserveFile preallocates disk space for the database file of this server's etcd. That file is
+// sparse, so a write to it can fail on a full disk. etcd would then exit the process.
 func (s *Member) ReserveFile() error {
 	s.mu.Lock()
 	runs, data := s.etcd != nil, s.data

@@ -33,18 +33,19 @@ import (
 )
 
 const (
-	// maxTxnOps limits the size of a transaction. It allows 1,000 records, each with one comparison
-	// for the record and one for its name. That many are needed because an image can have 1,000
-	// clones.
+	// maxTxnOps limits the size of an etcd transaction. It is large enough for 1,000 records, each
+	// of which needs one comparison for the record and one for its name. Such large transactions
+	// are needed because an image can have 1,000 clones.
 	maxTxnOps = 2048
 	// etcdHistory is how long old revisions are retained for lagging watches.
 	etcdHistory = "10m"
 	// etcdSnapshotEntries and CatchUpEntries limit the Raft log that etcd keeps in memory.
 	etcdSnapshotEntries = 5000
 	CatchUpEntries      = 1000
-	// etcdWindow is gRPC's static flow control window in bytes. With a dynamic window, gRPC sends a
-	// ping after every message. The client's acknowledgement of such a ping gets no response, so
-	// silenceWatch would suspect a hung server and probe it.
+	// etcdWindow is the size in bytes of gRPC's flow control window. The window is static because,
+	// with a dynamic window, gRPC sends a ping after every message. The client acknowledges each
+	// ping and gets no response to that write. silenceWatch would then suspect that the server has
+	// hung, and would probe it.
 	etcdWindow = 4 << 20
 )
 
@@ -57,8 +58,8 @@ type Config struct {
 	ServerID  string
 	Address   string
 	Ports     identity.Ports
-	// Peers lists all members, including this one, as "name=url,name=url". It is used only while
-	// etcd has no data.
+	// Peers lists all etcd members, including this one, as "name=url,name=url". It is used only if
+	// etcd has no data yet.
 	Peers string
 	// Joining is set if the member joins an existing cluster.
 	Joining             bool
@@ -76,7 +77,7 @@ type Config struct {
 	Paths *multipath.Monitor
 	// Services registers further gRPC services on the client port. May be nil.
 	Services func(*grpc.Server)
-	// Started receives the member once it is running. May be nil.
+	// Started, if not nil, is set to the etcd server once that server is running.
 	Started *atomic.Pointer[Server]
 }
 
@@ -92,8 +93,8 @@ type Server struct {
 	Leases etcdserverpb.LeaseServer
 	// stopping cancels the clients' streams.
 	stopping context.CancelFunc
-	// failed is closed when etcd stops on its own, because it was removed from its cluster or hit a
-	// fatal error.
+	// failed is closed if etcd stops without being asked to. That happens when the member is
+	// removed from its etcd cluster or hits a fatal error.
 	failed chan struct{}
 	done   chan struct{}
 }
@@ -194,8 +195,8 @@ func (s *Server) close() {
 	select {
 	case <-s.Embedded.Server.ReadyNotify():
 	default:
-		// Stop the server first. Close alone would wait until etcd is ready to serve clients, which
-		// never happens without quorum.
+		// Stop the etcd server before calling Close. Otherwise Close would wait until etcd is ready
+		// to serve clients, which never happens without quorum.
 		s.Embedded.Server.HardStop()
 	}
 	s.Embedded.Close()
@@ -255,11 +256,12 @@ func (c Config) embed(ctx context.Context, log *slog.Logger) (*embed.Config, err
 		KeyFile:        c.Dir.KeyFile(),
 		TrustedCAFile:  c.Dir.CAFile(),
 		ClientCertAuth: true,
-		// This rejects remote administrators, whose certificates come from the same CA.
+		// Accept only server certificates. This check rejects remote administrators, whose
+		// certificates come from the same CA.
 		AllowedHostnames: []string{pki.ServerHostname},
-		// Verify the host name that all servers share, so that a peer is accepted even if its
-		// address differs from the one in its certificate. That is safe because each Raft message
-		// names its destination member.
+		// Verify the peer against the host name that is in every server's certificate. A peer is
+		// then accepted even if its address differs from the address in its certificate. This is
+		// safe because each Raft message names the etcd member for which it is intended.
 		ServerName: pki.ServerHostname,
 		// A server may connect from any of its addresses.
 		SkipClientSANVerify: true,
@@ -303,9 +305,9 @@ const DefaultCatalogQuota = 1 << 30
 // before it serves clients.
 const bootstrapDefragThreshold = 64 << 20
 
-// HardQuota returns the size at which etcd itself rejects all writes, including those of leases. It
-// applies to the database file, which does not shrink automatically and includes history that has
-// not been compacted yet.
+// HardQuota returns the database size at which etcd itself rejects all writes, including lease
+// operations. The limit applies to the size of the database file. That file does not shrink
+// automatically, and it includes history that has not been compacted yet.
 func HardQuota(quota int64) int64 { return 2 * quota }
 
 // HasMember reports whether a server is a member of this etcd. A nil etcd has no members.

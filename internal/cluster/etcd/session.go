@@ -40,14 +40,15 @@ func (p *Session) RequestAppEtcd(ctx context.Context, st *catalog.State) error {
 	return RequestAppEtcd(ctx, p.Store, st)
 }
 
-// Session holds the state and clients of a server between Start and Stop.
+// Session holds the state and the etcd clients of a running server. It lasts from the server's
+// Start until its Stop.
 type Session struct {
 	Identity    *identity.Server
 	Credentials *pki.Credentials
 	Client      *clientv3.Client
 	Apps        AppClient
 	Store       *catalog.Store
-	// Cluster is the cluster record as of the start of the session.
+	// Cluster is the cluster record as it was when this server started.
 	Cluster *argonv1.Cluster
 }
 
@@ -87,8 +88,9 @@ func (p *Session) tryOpen(ctx context.Context) error {
 	return nil
 }
 
-// CheckMembership returns ErrRemoved unless s has the certificate serial that this server joined
-// with. s is nil if there is no record.
+// CheckMembership returns ErrRemoved if this server is no longer part of the cluster. s is the
+// server's catalog record, or nil if there is none. The record must hold the serial number of the
+// certificate with which this server joined.
 func (p *Session) CheckMembership(s *argonv1.Server) error {
 	if s.GetCertificateSerial() == p.Credentials.Bundle().Identity.Serial {
 		return nil

@@ -15,22 +15,24 @@ import (
 const (
 	// probeDelay is how long a connection may be silent after a write before the server is probed.
 	probeDelay = time.Second
-	// probeTimeout is the timeout for a probe. It can be shorter than the time that a request takes
-	// on a slow disk, because a probe does not touch the disk.
+	// probeTimeout is the timeout for the TLS handshake that tests whether a silent server is
+	// alive. The handshake does not touch the disk, so this timeout can be shorter than an etcd
+	// request takes on a slow disk.
 	probeTimeout = 700 * time.Millisecond
 )
 
-// silenceWatch closes connections to hung servers, whose kernel still accepts data while the
-// process does not respond. gRPC's keepalive needs 13 seconds to detect that, because it pings at
-// most every 10 seconds. Until then, with three voters, every third request would go to the hung
-// server, and watches on that server would deliver nothing.
+// silenceWatch closes connections to hung servers. On a hung server, the kernel still accepts data
+// but the process does not respond. gRPC's keepalive needs 13 seconds to detect this, because it
+// pings at most every 10 seconds. During that time, a cluster with three voters would send every
+// third request to the hung server, and watches on that server would deliver nothing.
 //
-// Silence alone is not proof, because etcd may be slow or the data may need no response.
-// silenceWatch therefore probes the same address with a second connection. A live server completes
-// the handshake regardless of the state of its disk.
+// Silence alone does not prove that a server has hung, because etcd may be slow or the data may
+// need no response. silenceWatch therefore probes the server by opening a second connection. A live
+// server completes the TLS handshake regardless of the state of its disk.
 type silenceWatch struct {
 	config *tls.Config
-	// servers holds the number of servers in the cluster. Nil means a small cluster.
+	// servers points to the number of servers in the cluster. If it is nil, the cluster is assumed
+	// to be small.
 	servers *atomic.Int64
 	// paths chooses between the addresses of a server. It may be nil.
 	paths *multipath.Monitor
@@ -46,7 +48,8 @@ func (w *silenceWatch) scaled(d time.Duration) time.Duration {
 	return catalog.ScaleTimeout(d, int(w.servers.Load()))
 }
 
-// dial is a gRPC dialer that returns a watched connection.
+// dial is a gRPC dialer. The connection that it returns is closed automatically if the server
+// hangs.
 func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, error) {
 	conn, err := w.paths.Dial(ctx, address, "")
 	if err != nil {
@@ -71,8 +74,9 @@ func (w *silenceWatch) alive(ctx context.Context, address string) bool {
 	return true
 }
 
-// watchedConn is a connection that is closed when a write gets no response and the server fails a
-// probe. Like any net.Conn, it is safe for concurrent use.
+// watchedConn is a connection that closes itself if the server hangs. When a write gets no
+// response, watchedConn probes the server with a second connection, and closes if that probe fails.
+// Like any net.Conn, it is safe for concurrent use.
 type watchedConn struct {
 	net.Conn
 	watch   *silenceWatch
@@ -86,10 +90,10 @@ type watchedConn struct {
 	timer *time.Timer
 	// unanswered is set if there was a write after the last read.
 	unanswered bool
-	// sent is set if there was a write after the last probe started.
+	// sent is set if data was written to the connection after the last liveness probe started.
 	sent   bool
 	closed bool
-	// probes tracks the running probe.
+	// probes is used to wait for a liveness probe that is in progress.
 	probes sync.WaitGroup
 }
 
@@ -147,8 +151,9 @@ func (c *watchedConn) probe() {
 	}
 }
 
-// rearm restarts the timer if there was a write during the probe. Otherwise the next write restarts
-// it, so that an idle connection is not probed repeatedly.
+// rearm restarts the timer for the next liveness probe, if data was written during the last probe.
+// Otherwise it leaves the timer stopped until the next write, so that an idle connection is not
+// probed repeatedly.
 func (c *watchedConn) rearm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -98,8 +98,9 @@ func TestHungServerIsDisconnected(t *testing.T) {
 	}
 }
 
-// TestSilentLiveServerStaysConnected checks that a server that is slow or owes no response keeps
-// its connection, and that every silence triggers a probe.
+// TestSilentLiveServerStaysConnected checks that the connection to a live server stays open even
+// though the server does not respond to writes. Each unanswered write must trigger a liveness
+// probe.
 func TestSilentLiveServerStaysConnected(t *testing.T) {
 	l := newListener(t)
 	c := l.connect(t)
@@ -111,7 +112,8 @@ func TestSilentLiveServerStaysConnected(t *testing.T) {
 	}
 	l.hangs.Store(true)
 	for {
-		// The last probe's response may still be in flight.
+		// Keep writing until the connection is closed. One write might not be enough, because the
+		// previous liveness probe may still be in progress.
 		if _, err := c.Write([]byte("and now?")); err != nil {
 			break
 		}

@@ -12,16 +12,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file closes stalled Raft streams. Voters communicate over streams on which the dialing side
-// only receives. When a broken network link recovers, TCP retransmits the lost data only after a
-// backoff that is about as long as the outage. Until then, the voter does not hear from the leader.
-// If one more server fails in that time, the cluster loses quorum, and the next etcd leader resets
-// every lease to its full TTL. etcd is meant to close a stream that is silent for 5 s, but it sets
-// that timeout on a dialer that net/http ignores.
+// This file closes stalled Raft streams. Each voter receives Raft messages on streams that it has
+// dialed and on which it sends nothing.
+//
+// After a network outage, TCP retransmits the lost data only after a backoff that is about as long
+// as the outage itself. Until then, the voter does not hear from the etcd leader. If one more
+// server fails during that time, the cluster loses quorum. The next etcd leader then resets every
+// lease to its full TTL.
+//
+// etcd is designed to close a stream that has been silent for 5 s. That does not work, because etcd
+// sets the timeout on a dialer that net/http ignores.
 
 const (
-	// streamSilence is how long a stream may receive nothing. It is well above etcd's link
-	// heartbeat interval of 1.7 s, and below the lease TTL.
+	// streamSilence is how long a Raft stream may receive no data before it is closed. It is well
+	// above etcd's link heartbeat interval of 1.7 s, and below the lease TTL.
 	streamSilence = 2250 * time.Millisecond
 	// streamCheckInterval is how often the streams are checked.
 	streamCheckInterval = 500 * time.Millisecond
@@ -69,9 +73,9 @@ func closeIfStalled(fd int, ports map[int]bool, stalled func(*unix.TCPInfo) bool
 	return nil
 }
 
-// silent reports whether the most recent data on a connection came from the peer, and the peer has
-// since been silent for too long. Connections that are sending a snapshot or awaiting a response
-// never count as silent, because their most recent data came from the local side.
+// silent reports whether a connection has received no data for too long. It returns true only if
+// the last data on the connection came from the peer. A connection that is sending a snapshot or
+// awaiting a response therefore never counts as silent.
 func silent(info *unix.TCPInfo) bool {
 	heard := time.Duration(info.Last_data_recv) * time.Millisecond
 	return heard >= streamSilence && info.Last_data_sent >= info.Last_data_recv

@@ -29,8 +29,8 @@ const (
 	standaloneTickMs, standaloneElectionTicks = 50, 10
 	standaloneMaxRequestBytes                 = 1 << 20
 	standaloneMaxFiles                        = 5
-	// revisionBump is added to the revision in a recovery, so that no client mistakes the new
-	// catalog for an older state of the lost one.
+	// revisionBump is added to the etcd revision during a disaster recovery. Clients then cannot
+	// mistake the recovered catalog for an older state of the original catalog.
 	revisionBump = 1_000_000
 )
 

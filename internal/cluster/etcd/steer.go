@@ -13,33 +13,38 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file redirects the lease renewals of a large cluster to the etcd leader. Without the
-// redirect, a follower forwards each renewal in a separate HTTP request, and opens a TLS connection
-// for each concurrent request. After an election, it would open thousands of connections.
+// This file redirects the lease renewals of a large cluster from etcd followers to the etcd leader.
+// Without the redirect, an etcd follower forwards each renewal in a separate HTTP request, and
+// opens a TLS connection for each concurrent request. After an election, the follower would open
+// thousands of connections.
 
 const (
-	// RenewalKey is the gRPC metadata key that marks a lease renewal stream, and the other
-	// constants are its values. A follower may redirect a RenewalNormal stream to the etcd leader.
-	// It serves the first renewals of a RenewalUrgent stream without redirecting. RenewalGranted is
-	// like RenewalNormal, but the follower does not wait for a leader before it redirects: the
-	// lease was just granted, so a leader is known to exist.
+	// RenewalKey is the gRPC metadata key that marks a lease renewal stream. The other constants
+	// are its values, which tell an etcd follower how to treat the stream.
+	//
+	// With RenewalNormal, the follower may redirect the stream to the etcd leader. With
+	// RenewalUrgent, the follower serves the first renewals without redirecting. RenewalGranted is
+	// like RenewalNormal, except that the follower redirects without first waiting for a leader. It
+	// is used when the lease was just granted, which proves that a leader exists.
 	RenewalKey                                   = "argon-renewal"
 	RenewalNormal, RenewalGranted, RenewalUrgent = "unhurried", "granted", "in-a-hurry"
-	// maxForwarded is the number of lease renewal streams up to which an etcd follower forwards
-	// renewals to the leader. With more streams, it redirects the clients instead. maxForwarded
-	// also limits the forwarded renewals in flight.
+	// maxForwarded is the maximum number of lease renewal streams that an etcd follower serves by
+	// forwarding to the etcd leader. If it has more streams, the follower redirects the clients
+	// instead. maxForwarded also limits the number of forwarded renewals in flight.
 	maxForwarded = 32
-	// urgentRenewals is the number of lease renewals on a RenewalUrgent stream that a follower
-	// forwards to the etcd leader before it considers a redirect. A redirect might not help,
-	// because the renewing server might be unable to reach the leader directly.
+	// urgentRenewals is the number of lease renewals on a RenewalUrgent stream that an etcd
+	// follower always forwards to the etcd leader. Only later renewals may be redirected. A
+	// redirect does not always help, because the renewing server may be unable to reach the etcd
+	// leader directly.
 	urgentRenewals = 10
 )
 
-// steering decides whether a voter forwards lease renewals to the etcd leader or redirects their
-// senders to another voter. It is safe for concurrent use.
+// steering decides how a voter handles lease renewals. The voter either forwards them to the etcd
+// leader, or redirects the renewing server to another voter. steering is safe for concurrent use.
 type steering struct {
 	isLeader func() bool
-	// awaitLeader returns nil once a leader has responded, or the reason why none did.
+	// awaitLeader waits for a response from the etcd leader. It returns an error if no leader
+	// responds.
 	awaitLeader func(context.Context) error
 	streams     atomic.Int64
 	slots       chan struct{}
@@ -64,17 +69,18 @@ func (s *steering) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInf
 	return handler(srv, r)
 }
 
-// steeredStream is one server's renewal stream. etcd alternates between receiving and sending on
-// it.
+// steeredStream is one server's lease renewal stream, which this voter may end in order to redirect
+// the server. etcd alternates between receiving and sending on the stream.
 type steeredStream struct {
 	grpc.ServerStream
 	*steering
 	granted bool
-	// unconditional is the number of further renewals that are forwarded without considering a
-	// redirect.
+	// unconditional is the number of further lease renewals that this voter must forward to the
+	// etcd leader before it may redirect the stream.
 	unconditional int
-	// stopRelease cancels the callback that would release the stream's slot in the semaphore of
-	// forwarded renewals when the stream ends. It is nil if the stream holds no slot.
+	// stopRelease cancels a cleanup callback. A stream that is forwarding a lease renewal holds a
+	// slot in a semaphore, and the callback releases that slot if the stream ends. stopRelease is
+	// nil if the stream holds no slot.
 	stopRelease func() bool
 }
 
@@ -102,8 +108,8 @@ func (r *steeredStream) RecvMsg(m any) error {
 }
 
 // redirect waits until etcd has a leader, and then ends the stream so that the client tries another
-// voter. It keeps the stream open if this voter has become the leader. Waiting here is free,
-// whereas clients that polled the voters would take CPU time from the election.
+// voter. If this voter has become the etcd leader, the stream stays open. Redirecting earlier would
+// make clients poll the voters, which would take CPU time away from the election.
 func (r *steeredStream) redirect() error {
 	if r.granted { // Do not wait for a leader: much of the lease's TTL may have elapsed during the grant.
 		return io.EOF

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// endlessRenewals is a stream that always has another renewal.
+// endlessRenewals is a fake stream that delivers lease renewal requests forever.
 type endlessRenewals struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -52,8 +52,8 @@ func TestSteering(t *testing.T) {
 	}
 }
 
-// TestSteeringInAnElection checks that no lease renewal is redirected during an etcd election, and
-// that the voter that wins then serves the renewals that were waiting on it.
+// TestSteeringInAnElection checks that no lease renewal is redirected during an etcd election. The
+// voter that wins the election must then serve the renewals that it was holding.
 func TestSteeringInAnElection(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers []error

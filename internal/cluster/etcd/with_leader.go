@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	// maxLeaderAttempts limits how often a call is tried when the etcd members that receive it have
-	// no leader. It is high enough to reach each of five members, even if they are not picked in
-	// strict rotation.
+	// maxLeaderAttempts limits the attempts at a call that keeps reaching etcd members that have no
+	// leader. The limit is high enough to reach each of five members, even if the client does not
+	// pick them in strict rotation.
 	maxLeaderAttempts = 10
 	// leaderRetryInterval is the delay between rounds of attempts, to allow an election to finish.
 	leaderRetryInterval = 50 * time.Millisecond
@@ -33,8 +33,9 @@ func normalizeStopped(err error) error {
 	if !ok || s.Code() != codes.Unknown {
 		return err
 	}
-	// A removed member stops its Raft node first, and returns these errors unchanged. Later its
-	// replies are empty, which gRPC reports as a protocol mismatch.
+	// An etcd member that has been removed first stops its Raft node, and passes the resulting Raft
+	// errors on to clients. Later the member sends empty replies, which gRPC reports as a missing
+	// content type.
 	for _, text := range []string{raft.ErrStopped.Error(), raft.ErrProposalDropped.Error(), "missing HTTP content-type"} {
 		if strings.Contains(s.Message(), text) {
 			return rpctypes.ErrGRPCStopped

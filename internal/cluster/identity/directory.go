@@ -35,8 +35,8 @@ type Server struct {
 	// DataAddress is the data address from the server's record, or empty.
 	DataAddress string `json:"data_address,omitempty"`
 	Ports       Ports  `json:"ports"`
-	// Endpoints lists the last known etcd endpoints: the voters first, followed by servers that may
-	// have become voters since.
+	// Endpoints lists the last known etcd endpoints. The voters come first. They are followed by
+	// other servers, which may have become voters since the list was saved.
 	Endpoints []string `json:"endpoints"`
 	// Servers lists the IDs, names and addresses of the servers that Endpoints is derived from.
 	Servers []Endpoint `json:"servers,omitempty"`
@@ -86,8 +86,8 @@ func (d Dir) Load() (*Server, *pki.Credentials, error) {
 	return id, creds, d.AddSuccessions(creds)
 }
 
-// checkUnconfigured rejects a directory that has catalog data but no identity, because that data
-// may be the cluster's only replica.
+// checkUnconfigured returns an error if the directory has catalog data but no server identity. That
+// data must not be overwritten, because it may be the only copy of the cluster's catalog.
 func (d Dir) checkUnconfigured() error {
 	if Exists(d.CatalogData()) && !Exists(d.unfinished()) {
 		return fmt.Errorf("directory %s contains catalog data but no server.json: restore that file, or choose another directory with --dir", d)
@@ -255,8 +255,9 @@ func Certify(d Dir, ca *pki.CA, s *argonv1.Server, now time.Time) (*pki.Credenti
 
 const successionFile = "succession.pem"
 
-// SaveSuccessions saves the cluster's succession certificates, which prove to peers which recovery
-// of the cluster this server belongs to.
+// SaveSuccessions saves the cluster's succession certificates, each of which proves that a new CA
+// has replaced an earlier one. Peers use them to tell which incarnation of the cluster this server
+// belongs to.
 func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
 	if len(c.GetSuccessionCertificatesPem()) == 0 {
 		return nil
@@ -268,7 +269,8 @@ func (d Dir) SaveSuccessions(c *argonv1.Cluster) error {
 // by a disaster recovery that did not include this server.
 func (d Dir) SupersededFile() string { return d.Path("superseded") }
 
-// CheckSuperseded returns pki.ErrSuperseded if the directory has the superseded marker.
+// CheckSuperseded returns pki.ErrSuperseded if a marker file in the directory says that the cluster
+// was recovered without this server.
 func (d Dir) CheckSuperseded(id *Server) error {
 	if !Exists(d.SupersededFile()) {
 		return nil
@@ -276,8 +278,8 @@ func (d Dir) CheckSuperseded(id *Server) error {
 	return fmt.Errorf("%w: server %s of cluster %s: add it again with `argon cluster rejoin`", pki.ErrSuperseded, id.ServerName, id.ClusterName)
 }
 
-// AddSuccessions adds the saved succession certificates, which prove that the cluster's CA has
-// replaced earlier CAs, to the certificate chain that the credentials present.
+// AddSuccessions appends the saved succession certificates to the certificate chain in c. These
+// certificates prove that the cluster's current CA has replaced its earlier CAs.
 func (d Dir) AddSuccessions(c *pki.Credentials) error {
 	rest, err := os.ReadFile(d.Path(successionFile))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// TestIdentityIsWrittenWhenItChanges checks that server.json is written only when it changes, so
-// that a server with a full disk can start, and that it is replaced atomically.
+// TestIdentityIsWrittenWhenItChanges checks that server.json is written only when its contents
+// change. This allows a server with a full disk to start. The test also checks that the file is
+// replaced atomically.
 func TestIdentityIsWrittenWhenItChanges(t *testing.T) {
 	d := Dir(t.TempDir())
 	id := &Server{Schema: identitySchema, ServerID: "A"}
@@ -35,7 +36,8 @@ func TestIdentityIsWrittenWhenItChanges(t *testing.T) {
 	}
 }
 
-// TestClearedDirectory checks that Clear removes the files of an init or join that failed late.
+// TestClearedDirectory checks that Clear removes the files left by an init or join that failed at a
+// late stage.
 func TestClearedDirectory(t *testing.T) {
 	d := Dir(t.TempDir())
 	if err := errors.Join(d.Begin(), d.SaveIdentity(&Server{Schema: identitySchema, ServerID: "S"}), d.Clear()); err != nil {

@@ -26,7 +26,8 @@ type Endpoint struct {
 	DataAddress string `json:"data_address,omitempty"`
 	// Votes is set if the server is a voter of the catalog etcd.
 	Votes bool `json:"votes,omitempty"`
-	// Confined is set for a server without the vote role, according to its record or certificate.
+	// Confined is set if the server's catalog record or certificate says that it lacks the vote
+	// role.
 	Confined bool `json:"confined,omitempty"`
 }
 
@@ -58,10 +59,11 @@ func EndpointOf(s *argonv1.Server) Endpoint {
 	}
 }
 
-// EtcdURLs returns the URLs at which to look for etcd. It excludes confined servers, because they
-// could misdirect catalog requests to another port of a voter, such as that of the app etcd, by
-// announcing that port or by relaying connections to it. TLS would not detect this, because a voter
-// uses the same certificate on all its ports.
+// EtcdURLs returns the URLs at which to look for the catalog's etcd. It excludes confined servers,
+// because they are not trusted. A confined server could divert catalog requests to a different port
+// of a voter, such as the app etcd's port. It could do so by announcing that port or by relaying
+// connections to it. TLS would not detect this, because a voter uses the same certificate on all
+// its ports.
 func EtcdURLs(servers []Endpoint) []string {
 	var urls []string
 	for _, s := range servers {
@@ -84,9 +86,9 @@ func (id *Server) DataAddresses() map[string]string {
 	return all
 }
 
-// MergeEndpoint merges a server's announced endpoint into the known ones, and reports whether
-// anything changed. A previously unknown server is treated as a non-voter, because only the catalog
-// can establish that it votes.
+// MergeEndpoint adds the endpoint that a server has announced to the list of known endpoints, and
+// reports whether the list changed. A server that was not in the list is treated as a non-voter,
+// because only the catalog can establish that a server is a voter.
 func MergeEndpoint(known []Endpoint, news Endpoint) (all []Endpoint, changed bool) {
 	i := slices.IndexFunc(known, func(w Endpoint) bool { return w.ServerID == news.ServerID })
 	if i < 0 {

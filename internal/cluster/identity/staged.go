@@ -10,11 +10,12 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// This file replaces a server's identity atomically. The new identity is built in a staging
-// directory, and a single rename commits it. Its files then replace the old ones. That last step is
-// repeated after a crash until it completes.
+// This file atomically replaces a server's identity files. The new files are written to a staging
+// directory, and a single rename of that directory commits the change. The new files are then moved
+// into place, replacing the old files. After a crash, that move is repeated until it completes.
 
-// committedDir returns the directory that holds a committed identity until its files are in place.
+// committedDir returns the directory that holds the server's new identity files after their
+// replacement has been committed, until they are moved into place.
 func (d Dir) committedDir() string { return d.Path("settling") }
 
 // identityParts returns the files and directories that make up a server's identity.
@@ -30,8 +31,9 @@ func (d Dir) Write(name string, data []byte, mode os.FileMode) error {
 	return nil
 }
 
-// CommitStaged replaces the server's identity with a staged one. It returns the directory to which
-// the old identity was moved, or an empty string if there was none.
+// CommitStaged replaces the server's identity files with those in the staging directory. It returns
+// the directory to which the old files were moved, or an empty string if the server had no
+// identity.
 func (d Dir) CommitStaged(staged Dir, now time.Time) (kept string, err error) {
 	kept = "before-" + now.UTC().Format(TimeFormat)
 	if err := staged.Write("kept", []byte(kept), 0o600); err != nil {
@@ -55,7 +57,8 @@ func (d Dir) CommitStaged(staged Dir, now time.Time) (kept string, err error) {
 	return d.Path(kept), nil
 }
 
-// ResumeStaged moves the files of a committed identity into place, if there is one.
+// ResumeStaged finishes a committed replacement of the server's identity files, by moving the new
+// files into place. It does nothing if no replacement is pending.
 func (d Dir) ResumeStaged() error {
 	from := Dir(d.committedDir())
 	name, err := os.ReadFile(from.Path("kept"))
@@ -98,8 +101,8 @@ func (d Dir) installCommitted(from Dir) error {
 	if err := d.Sync(); err != nil {
 		return err
 	}
-	// Remove the "kept" file first, because it marks the replacement as unfinished and the rest of
-	// the removal may be interrupted.
+	// The file named "kept" marks the identity replacement as unfinished. Remove that file before
+	// the rest of the directory, because removing the directory may be interrupted.
 	if err := os.Remove(from.Path("kept")); err != nil {
 		return fmt.Errorf("install new server identity: %w", err)
 	}

@@ -29,8 +29,9 @@ func TestResumeStaged(t *testing.T) {
 		}
 		return d
 	}
-	// The steps simulate the states that a crash can leave: either some old files have been moved
-	// away, or all of them have and some new files are in place.
+	// Each step simulates a state that a crash can leave. In the earlier states, only some of the
+	// old files have been moved away. In the later states, all old files are gone and some new
+	// files are in place.
 	steps := []func(Dir){
 		func(Dir) {},
 		func(d Dir) { d.move(t, "etcd", "before/etcd") },

@@ -1,7 +1,7 @@
-// Package lease holds a server's lease, which fences its workloads, and elects the cluster's
-// leader.
+// Package lease maintains a server's lease and elects the cluster's leader. The lease fences the
+// server's workloads.
 //
 // Holder renews the lease and reports its deadline. Gate reports whether the server may act on its
-// view of the catalog. Election binds leadership to the lease. Stopping workloads at the deadline
-// is the caller's job.
+// view of the catalog. Election ties leadership to the lease. The caller is responsible for
+// stopping workloads at the deadline.
 package lease

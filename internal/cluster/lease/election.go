@@ -18,7 +18,8 @@ import (
 
 // Election elects the leader of the cluster. All fields are required.
 type Election struct {
-	// Session returns the session of the running server, or an error if it is not running.
+	// Session returns the local server's state and etcd clients, or an error if that server is not
+	// running.
 	Session func() (*etcd.Session, error)
 	// Lease holds the lease to which this server's leadership is bound.
 	Lease *Holder
@@ -28,42 +29,43 @@ type Election struct {
 	Log  *slog.Logger
 }
 
-// This file implements leader election (docs/decisions/0065). Any eligible server takes the cluster
-// leadership if it is vacant. The server whose etcd member wins an etcd election takes the cluster
-// leadership even if another server holds it. A failed leader is therefore replaced right after
-// etcd's election instead of one lease TTL later.
+// This file implements the election of the cluster's leader (docs/decisions/0065). If the cluster
+// has no leader, any eligible server may become the leader. In addition, when a server's etcd
+// member wins a Raft election, that server takes over as the cluster's leader, even from another
+// server. A failed leader is therefore replaced right after etcd's election, instead of one lease
+// TTL later.
 
-// LeaderKey holds the leader's server ID and is attached to its lease. It is outside the catalog's
-// records, because no view needs it.
+// LeaderKey is the etcd key that holds the leader's server ID. The key is attached to the leader's
+// lease. It is not a catalog record, because no view needs it.
 const LeaderKey = "/argon-leader"
 
 const (
 	resignTimeout = time.Second
 	// electionRetryInterval is the delay after a failed election attempt.
 	electionRetryInterval = 100 * time.Millisecond
-	// stepDownDelay is the delay after the leader's work has failed, which gives another server the
-	// chance to take over.
+	// stepDownDelay is how long a server waits before it tries to become the leader again after its
+	// work as leader has failed. The delay gives another server the chance to take over.
 	stepDownDelay = time.Second
-	// campaignTimeout is the timeout for one request, and leaderWatchTimeout for one watch of the
-	// leader key. If the etcd member that serves them has lost power, the next attempt uses another
-	// member.
+	// campaignTimeout is the timeout for one etcd request in a leader election. leaderWatchTimeout
+	// is the timeout for one watch on the leader key. The timeouts let the next attempt use a
+	// different etcd member if the current member has lost power.
 	campaignTimeout    = time.Second
 	leaderWatchTimeout = 3 * time.Second
 )
 
 // Lead runs fn whenever this server is the elected leader, until ctx is done. fn's context is
-// canceled promptly when another server takes over, and at the latest when this server's lease may
-// have expired. fn must then return soon. Two leaders may overlap briefly, so fn must guard its
-// writes with revisions. Holder.Keep must be running.
+// canceled promptly when another server takes over. It is also canceled as soon as this server's
+// lease may have expired. fn must then return soon. Two leaders may overlap briefly, so fn must
+// make its writes conditional on record revisions. Holder.Keep must be running.
 func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) error {
 	p, err := e.Session()
 	if err != nil {
 		return err
 	}
 	errLog := loop.ErrorLog{Log: e.Log, Message: "leader election failed; retrying"}
-	// claimed is the etcd term in which this server last became the leader. This server preempts
-	// another leader at most once per term. Otherwise, after stepping down because of a failure, it
-	// would take the leadership back from its successor.
+	// claimed is the etcd term in which this server last became the cluster's leader. This server
+	// may take over from another leader at most once per term. Without that rule, a server that
+	// stepped down after a failure would immediately take the leadership back from its successor.
 	var claimed uint64
 	for ctx.Err() == nil {
 		pause := electionRetryInterval
@@ -114,7 +116,7 @@ func (h *Holder) waitForLease(ctx context.Context) (clientv3.LeaseID, error) {
 
 // leaderRecord is the state of the leader key as of an etcd revision.
 type leaderRecord struct {
-	// serverID is the leader's server ID, or empty if there is no leader. The since field is the
+	// serverID is the leader's server ID, or empty if there is no leader. The "since" field is the
 	// etcd revision at which that server became the leader.
 	serverID    string
 	since, asOf int64
@@ -136,16 +138,17 @@ func readLeader(ctx context.Context, p *etcd.Session) (leaderRecord, error) {
 	return l, nil
 }
 
-// Campaign tries to become the leader, and returns the revision at which it won, or 0 if it did
-// not. If another server is the leader, Campaign preempts it if claim is set, and otherwise waits
-// for the leader key to change.
+// Campaign tries to make this server the cluster's leader. It returns the etcd revision at which
+// this server became the leader, or 0 if it did not. The "claim" argument decides what happens if
+// another server is already the leader. If it is true, Campaign takes over. Otherwise Campaign
+// waits for the leader key to change.
 func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, claim bool) (won int64, err error) {
 	l, err := readLeader(ctx, p)
 	if err != nil {
 		return 0, err
 	}
-	// If the key names this server, it is left from an earlier run or a lost lease, and counts as
-	// vacant.
+	// If the leader key names this server, the key is a leftover from an earlier run or from a lost
+	// lease. The leadership then counts as vacant.
 	if free := l.serverID == "" || l.serverID == p.Identity.ServerID; !free && !claim {
 		return 0, awaitChange(ctx, p, l)
 	}
@@ -182,8 +185,8 @@ func awaitChange(ctx context.Context, p *etcd.Session, l leaderRecord) error {
 	return nil
 }
 
-// runAsLeader runs fn for as long as this server holds both its lease and the leadership that it
-// won at the given revision.
+// runAsLeader runs fn until this server loses either its lease or the leadership. The "won"
+// argument is the etcd revision at which the server became the leader.
 func (e *Election) runAsLeader(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, won int64, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watchers sync.WaitGroup
@@ -199,7 +202,8 @@ func (e *Election) runAsLeader(ctx context.Context, p *etcd.Session, lease clien
 	return nil
 }
 
-// whileLeading blocks until the leadership won at the given revision is lost, or ctx is done.
+// whileLeading blocks until this server loses the leadership or ctx is done. The "won" argument is
+// the etcd revision at which the server became the leader.
 func whileLeading(ctx context.Context, p *etcd.Session, won int64) {
 	for ctx.Err() == nil {
 		l, err := readLeader(ctx, p)
@@ -232,8 +236,8 @@ func (h *Holder) whileHeld(ctx context.Context, lease clientv3.LeaseID) {
 	}
 }
 
-// resign releases the leadership so that another server can take over immediately. If it fails, the
-// lease's expiry has the same effect.
+// resign gives up the leadership so that another server can take over immediately. If the request
+// fails, the leadership is released when this server's lease expires.
 func resign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resignTimeout)
 	defer cancel()

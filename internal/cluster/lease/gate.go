@@ -8,9 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Gate reports whether this server may act on its view of the catalog. That requires that it holds
-// its lease and has read the catalog since the lease began, because other servers may have taken
-// over its workloads while it had no lease. Gate is safe for concurrent use.
+// Gate reports whether this server may act on its view of the catalog. The server must hold its
+// lease, and must have read the catalog since that lease began. The second condition is needed
+// because other servers may have taken over this server's workloads while it had no lease. Gate is
+// safe for concurrent use.
 type Gate struct {
 	// now is the clock on which lease deadlines are measured.
 	now func() time.Duration
@@ -24,15 +25,15 @@ type Gate struct {
 	began chan struct{}
 }
 
-// NewGate returns a closed Gate. now is the clock on which deadlines are measured, normally
-// boottime.Now.
+// NewGate returns a Gate that initially allows nothing. The "now" function is the clock on which
+// lease deadlines are measured, normally boottime.Now.
 func NewGate(now func() time.Duration) *Gate {
 	return &Gate{now: now, began: make(chan struct{}, 1)}
 }
 
-// Renewed records a lease renewal with the given deadline. It never blocks. The result left is the
+// Renewed records a lease renewal with the given deadline. It never blocks. The first result is the
 // time that remained until the previous deadline, and is negative if the lease had expired. The
-// result held is true if there was a previous lease.
+// second result is true if the server has held a lease before.
 func (g *Gate) Renewed(until time.Duration) (left time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -80,7 +81,8 @@ func (g *Gate) current() uint64 {
 	return g.lease
 }
 
-// Run synchronizes the view at the start of each lease, until ctx is done.
+// Run brings the view up to date each time this server acquires a new lease. It returns when ctx is
+// done.
 func (g *Gate) Run(ctx context.Context, view *catalog.View) error {
 	for {
 		select {

@@ -27,7 +27,8 @@ import (
 
 // Holder acquires and renews this server's lease. All exported fields are required.
 type Holder struct {
-	// Session returns the session of the running server, or an error if it is not running.
+	// Session returns the local server's state and etcd clients, or an error if that server is not
+	// running.
 	Session func() (*etcd.Session, error)
 	// RunID identifies this run of the daemon in the server's lease.
 	RunID string
@@ -52,8 +53,8 @@ type leaseState struct {
 	changed chan struct{}
 }
 
-// get returns the lease, the deadline until which it is certainly held, and a channel that is
-// closed at the next change.
+// get returns the lease's ID, the deadline until which the lease is guaranteed to be valid, and a
+// channel that is closed when either changes.
 func (l *leaseState) get() (clientv3.LeaseID, time.Duration, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -99,8 +100,9 @@ type leaseTimes struct {
 	ttl      time.Duration
 	interval time.Duration // interval is the time between renewals.
 	attempt  time.Duration // attempt is the delay before a renewal is also sent to another voter.
-	// margin is how long before the earliest possible expiry of its lease this server stops
-	// treating the lease as held. It allows for clock drift and for the time to stop guests.
+	// margin is a safety margin. This server stops relying on its lease this long before the
+	// earliest time at which the lease could expire. The margin allows for clock drift and for the
+	// time needed to stop guests.
 	margin time.Duration
 }
 
@@ -116,17 +118,18 @@ func Margin(ttl time.Duration) time.Duration { return ttl / 10 }
 const (
 	// leaseRetry is the minimum delay after a renewal that failed immediately.
 	leaseRetry = 50 * time.Millisecond
-	// retrySpread is the retry jitter per server in the cluster. When a voter fails, all servers'
-	// renewals fail at the same moment.
+	// retrySpread, multiplied by the number of servers, bounds the random delay before a lease
+	// renewal is retried. The delay spreads out the retries, because the renewals of all servers
+	// fail at the same moment when a voter fails.
 	retrySpread = 200 * time.Microsecond
 )
 
 // manyServers is the cluster size above which lease renewals dominate etcd's load.
 const manyServers = 1000
 
-// renewInterval returns the time between renewals in a cluster of the given size. Large clusters
-// renew half as often, but only if their TTL is longer than the default, so that a failed renewal
-// has no less time to be retried.
+// renewInterval returns the time between lease renewals in a cluster of the given size. A large
+// cluster renews half as often if its lease TTL is longer than the default. The longer TTL is
+// required so that the time left for retrying a failed renewal does not shrink.
 func (t leaseTimes) renewInterval(servers int) time.Duration {
 	if servers > manyServers && t.ttl > record.DefaultLease {
 		return 2 * t.interval
@@ -148,17 +151,18 @@ func jitter(servers, tries int) time.Duration {
 	return rand.N(1 + time.Duration(servers)*retrySpread*(1<<min(tries, 4)-1))
 }
 
-// Keep holds this server's lease until ctx is done. After each renewal it calls onRenewed with the
-// CLOCK_BOOTTIME deadline until which this server may run workloads: the time at which the renewal
-// was sent, plus the TTL, minus a margin. Other servers therefore see the lease expire only after
-// that deadline, regardless of delays in the network or in this process. A lost lease is replaced
-// with a new one. When ctx is done, the lease is left to expire, because guests may outlive the
-// daemon.
+// Keep acquires and renews this server's lease until ctx is done. A lost lease is replaced with a
+// new one. When ctx is done, the lease is left to expire, because guests may outlive the daemon.
 //
-// A new lease can be shorter than the one that it replaces, either after a call to Hold or when the
-// TTL setting in the view changes. Before such a replacement, Keep calls the limit function, if it
-// is not nil, with the new deadline for guests. If that call fails, the previous lease stays in
-// place.
+// After each renewal, Keep calls onRenewed with the CLOCK_BOOTTIME deadline until which this server
+// may run workloads. The deadline is the time at which the renewal was sent, plus the TTL, minus a
+// safety margin. Other servers therefore see the lease expire only after that deadline, regardless
+// of delays in the network or in this process.
+//
+// A new lease can be shorter than the lease that it replaces. This happens after a call to Hold, or
+// when the cluster's TTL setting changes. Before such a replacement, Keep passes the new deadline
+// for guests to the "limit" function, unless that function is nil. If the function fails, the
+// previous lease stays in place.
 func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until time.Duration) error, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
 	if err != nil {
@@ -215,9 +219,9 @@ func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until
 		return err
 	}
 	times := timesOf(p.Cluster.GetSettings())
-	// Change only the TTL and not the safety margin, because the time needed to stop guests does
-	// not depend on the TTL. The TTL must not be shorter than any earlier one, or the lease could
-	// expire before the guests are stopped.
+	// Extend only the TTL. The safety margin stays the same, because the time needed to stop guests
+	// does not depend on the TTL. Never use a TTL that is shorter than one used before, because the
+	// lease could then expire before the guests are stopped.
 	times.ttl = h.lease.recordTTL(max(times.ttl, d.Round(time.Second)))
 	k := h.newRenewer(p, times, onRenewed)
 	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
@@ -226,14 +230,14 @@ func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until
 	return err
 }
 
-// holdTimeout limits how long a restart waits for its extended lease.
+// holdTimeout limits how long a daemon that is about to restart waits for its lease to be extended.
 const holdTimeout = time.Second
 
 type leaseRenewer struct {
 	client *clientv3.Client
 	leases etcdserverpb.LeaseClient
-	// typed returns the client for a confined server's RPCs, or nil if the server is not confined.
-	// The function itself may be nil.
+	// typed returns the client that a confined server uses instead of the etcd API, or nil if the
+	// server is not confined. The field itself may also be nil.
 	typed    func() *confined.Client
 	store    *catalog.Store
 	lease    *leaseState

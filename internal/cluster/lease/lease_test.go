@@ -9,8 +9,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// TestDeadlineCountsFromSending checks that the deadline is measured from the request and not from
-// the response.
+// TestDeadlineCountsFromSending checks that a lease's deadline is measured from when the renewal
+// request was sent, not from when the response arrived.
 func TestDeadlineCountsFromSending(t *testing.T) {
 	k := &leaseRenewer{lease: &leaseState{}, times: timesOf(&argonv1.Settings{Lease: durationpb.New(3 * time.Second)})}
 	k.boottime = func() time.Duration { return 11 * time.Second }

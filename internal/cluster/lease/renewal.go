@@ -21,20 +21,20 @@ import (
 // because it does not report when it sent a request, and the lease deadline is measured from that
 // time.
 
-// renewalStream is a stream that is reused for renewals as long as they succeed. A new stream for
-// each renewal would cost the voters several times as much.
+// renewalStream is a gRPC stream for lease renewals. It is reused until a renewal fails, because a
+// new stream for each renewal would cost the voters several times as much.
 type renewalStream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
-	// tries passes renewal attempts to a single goroutine that lives as long as the stream. The
-	// done field is used to wait for that goroutine to exit.
+	// tries passes lease renewal attempts to the stream's single worker goroutine, which lives as
+	// long as the stream. The "done" field is used to wait for that goroutine to exit.
 	tries chan func()
 	done  sync.WaitGroup
 	// stream is nil before the first renewal.
 	stream etcdserverpb.Lease_LeaseKeepAliveClient
 }
 
-// renewalResult is the outcome of one attempt.
+// renewalResult is the outcome of one attempt to renew a lease.
 type renewalResult struct {
 	on   *renewalStream
 	sent time.Duration
@@ -44,9 +44,9 @@ type renewalResult struct {
 // renew retries until the lease is renewed or ctx is done. It returns errLeaseLost if the lease no
 // longer exists.
 //
-// If an attempt is slow, renew starts another one in parallel and uses the first response. It does
-// not cancel the slow attempt, because if all voters were merely slow, no attempt would ever
-// complete and all servers would stop their guests.
+// If an attempt is slow, renew starts another attempt in parallel and uses the first response. It
+// does not cancel the slow attempt. If it did, no attempt would ever complete while all voters are
+// slow, and every server would stop its guests.
 func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 	answers, over, open := make(chan renewalResult), make(chan struct{}), map[*renewalStream]bool{}
 	defer func() {
@@ -101,9 +101,10 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 	}
 }
 
-// A server follows at most maxRedirects redirects between voters (see etcd/steer.go) for one lease
-// renewal, or maxLateRedirects once half of the lease's TTL has elapsed. More redirects most likely
-// mean that the server cannot reach the etcd leader directly.
+// maxRedirects limits how many times one lease renewal may be redirected from one voter to another
+// (see etcd/steer.go). The lower limit maxLateRedirects applies once half of the lease's TTL has
+// elapsed. If a renewal needs more redirects, the server most likely cannot reach the etcd leader
+// directly.
 const maxRedirects, maxLateRedirects = 8, 3
 
 // takeStream takes the stream of the last successful renewal if it is available. Otherwise it
@@ -143,8 +144,8 @@ func (k *leaseRenewer) closeStream() {
 	}
 }
 
-// renew makes one attempt. After an error the stream is unusable. io.EOF means that the voter
-// redirected the server.
+// renew makes one attempt to renew the lease. After an error, the stream is unusable. The error
+// io.EOF means that the voter has redirected this server to another voter.
 func (r *renewalStream) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, timeout time.Duration) (err error) {
 	defer time.AfterFunc(timeout, r.cancel).Stop()
 	if r.stream == nil {

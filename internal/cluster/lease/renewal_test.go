@@ -17,8 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// redirecting is a special delay that simulates a voter that responds immediately, and redirects
-// all but urgent renewals.
+// redirecting is a special value for a fake voter's response delay. A voter with this value
+// responds immediately, and redirects every lease renewal that is not urgent.
 const redirecting = -1
 
 // slowVoters respond to renewals in round-robin order, each after its own delay.
@@ -47,8 +47,8 @@ func (v slowVoter) Recv() (*etcdserverpb.LeaseKeepAliveResponse, error) {
 	return &etcdserverpb.LeaseKeepAliveResponse{TTL: 3}, backoff.Sleep(v.ctx, v.after)
 }
 
-// TestLateRenewal checks that the first response wins, and that the deadline is measured from when
-// that attempt was sent.
+// TestLateRenewal checks that the first response is used when several attempts to renew a lease
+// overlap. The lease's deadline must be measured from when the answered attempt was sent.
 func TestLateRenewal(t *testing.T) {
 	const ms = time.Millisecond
 	for name, c := range map[string]struct {

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// recountInterval is how often the apps' usage is recounted from scratch.
+// recountInterval is how often each app's storage usage in the app etcd is recomputed from scratch.
 const recountInterval = time.Hour
 
 // appEtcdTarget describes the app etcd to the loop that compacts and defragments it.
@@ -66,8 +66,8 @@ func (r *Runner) enforceAppQuotas(ctx context.Context) {
 	}
 }
 
-// enforceWhileLeader enforces the quotas until another member becomes the leader or a recount is
-// due.
+// enforceWhileLeader enforces the apps' storage quotas. It returns when another etcd member becomes
+// the leader, or when the apps' usage is due to be recomputed from scratch.
 func (r *Runner) enforceWhileLeader(ctx context.Context, e *etcd.Server) error {
 	leads, cancel := context.WithTimeout(ctx, recountInterval)
 	defer cancel()

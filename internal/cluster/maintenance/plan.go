@@ -11,14 +11,14 @@ import (
 // executes the steps.
 
 const (
-	// defragLimit is the maximum catalog size in bytes at which a voter defragments online. The
-	// limit is low because the voter serves no requests while it defragments, which takes about one
-	// second per 16 MiB on a slow disk, and all servers might be renewing their leases through that
-	// voter.
+	// defragLimit is the maximum catalog size in bytes at which a running voter defragments its
+	// etcd database. Defragmentation takes about one second per 16 MiB on a slow disk, and the
+	// voter serves no requests during that time. The limit is low because all servers might be
+	// renewing their leases through that voter.
 	defragLimit = 8 << 20
 )
 
-// load is the input of the planner.
+// load describes an etcd's space usage. It is the input of planMaintenance.
 type load struct {
 	quota int64
 	// full is set if the catalog is marked as full. alarm is set if etcd's NOSPACE alarm blocks
@@ -26,18 +26,20 @@ type load struct {
 	full, alarm bool
 	// diskFull is set if the only voter's file system is full.
 	diskFull bool
-	// floor is the number of bytes in use after the last compaction, or 0 if there was none.
+	// floor is the number of database bytes that were in use after the last compaction, or 0 if
+	// etcd has not been compacted yet.
 	floor int64
 	// history is set if there are revisions to compact. cooledDown is set if enough time has passed
 	// since the last compaction.
 	history, cooledDown bool
-	// counted is set if etcd's usage figure is up to date, which requires a write after the last
-	// compaction. Until such a write, etcd reports the freed pages as used.
+	// counted is set if the space usage that etcd reports is accurate. After a compaction, etcd
+	// reports the freed pages as used until the next write.
 	counted bool
-	// recounts is the number of writes that have been forced since the last compaction to make etcd
-	// update its usage figure.
+	// recounts is the number of writes that have been forced since the last compaction. Their only
+	// purpose is to make etcd update the space usage that it reports.
 	recounts int
-	// members lists the members that were examined. complete is set if that includes all of them.
+	// members holds the database sizes of the etcd members that were examined. The "complete" field
+	// is set if every member was examined.
 	members  []memberLoad
 	complete bool
 }
@@ -52,7 +54,8 @@ type memberLoad struct {
 
 type maintenanceStep struct {
 	kind maintenanceKind
-	// member is the member to defragment or to transfer leadership to.
+	// member is the ID of the etcd member that the step applies to: the member to defragment, or
+	// the member that should become the Raft leader.
 	member uint64
 	reason string
 }
@@ -77,11 +80,12 @@ func (s maintenanceStep) String() string {
 // planMaintenance returns the next step that keeps etcd within its quota, such as a compaction or a
 // defragmentation.
 //
-// Old revisions are retained for lagging watches while there is space (see etcdHistory), and are
-// compacted when half of the quota is used. If that does not free enough, the catalog rejects new
-// records at 90% of the quota. The last 10% is reserved for deletions, leases and observed state.
-// etcd's own limit is set to twice the quota. That limit is not reached, because it applies to the
-// file size and etcd reuses free pages first.
+// Old revisions are retained for lagging watches while there is space (see etcdHistory). They are
+// compacted when half of the quota is used. If usage still reaches 90% of the quota, the catalog
+// rejects new records. The last 10% is reserved for deletions, leases and observed state.
+//
+// etcd's own limit applies to the size of the database file, and is set to twice the quota. The
+// file does not grow that large, because etcd reuses free pages first.
 func planMaintenance(l load) maintenanceStep {
 	for _, step := range []func() maintenanceStep{l.compaction, l.marking, l.defragmentation, l.disarming, l.recounting} {
 		if s := step(); s.kind != noMaintenance {
@@ -127,11 +131,13 @@ func (l load) marking() maintenanceStep {
 	return maintenanceStep{}
 }
 
-// defragmentation returns the step that shrinks a database file, if the file is mostly free space
-// or is so large that etcd rejects writes. It handles one member at a time, and only when all
-// members respond. The leader goes last, after it has transferred leadership. A defragmentation
-// that would take long is postponed until the voter's next start (see bootstrapDefragThreshold),
-// because free pages are harmless and are reused.
+// defragmentation returns the next step towards shrinking an etcd member's database file. A file is
+// shrunk if it is mostly free space, or if it is so large that etcd rejects writes. Members are
+// defragmented one at a time, and only while all members respond. The etcd leader goes last, after
+// it has transferred leadership.
+//
+// A lengthy defragmentation is postponed until the voter's next start (see
+// bootstrapDefragThreshold). Postponing it is harmless, because etcd reuses free pages.
 func (l load) defragmentation() maintenanceStep {
 	if !l.complete {
 		return maintenanceStep{}
@@ -157,8 +163,9 @@ func (l load) defragmentation() maintenanceStep {
 	return maintenanceStep{kind: defragment, member: leader.id, reason: "database file has many free pages"}
 }
 
-// shouldDefragment reports whether a member's file should be defragmented. A long defragmentation
-// is acceptable if writes are blocked anyway and other members can serve in its place.
+// shouldDefragment reports whether an etcd member's database file should be defragmented. A lengthy
+// defragmentation is acceptable only if etcd is already rejecting writes and other members can
+// serve requests in the meantime.
 func (l load) shouldDefragment(m memberLoad, others bool) bool {
 	gain := m.size - m.used
 	if l.alarm && others && !l.fits(m) {
@@ -167,12 +174,14 @@ func (l load) shouldDefragment(m memberLoad, others bool) bool {
 	return gain >= l.quota/4 && gain >= m.used && m.used <= defragLimit
 }
 
-// fits reports whether a member's file is well below etcd's limit.
+// fits reports whether an etcd member's database file is well below the size at which etcd rejects
+// writes.
 func (l load) fits(m memberLoad) bool { return m.size < etcd.HardQuota(l.quota)/10*9 }
 
-// disarming returns the step that clears etcd's NOSPACE alarm when there is space. It also clears
-// the alarm once after all history has been compacted, because etcd notices the freed space only
-// after a write. If there is still no space, the next write raises the alarm again.
+// disarming returns the step that clears etcd's NOSPACE alarm, which blocks writes. The alarm is
+// cleared when space is available again. It is also cleared once after all history has been
+// compacted, because etcd needs a write before it reports the freed space. If there is still no
+// space, that write raises the alarm again.
 func (l load) disarming() maintenanceStep {
 	switch {
 	case !l.alarm || !l.complete:
@@ -184,13 +193,13 @@ func (l load) disarming() maintenanceStep {
 	return maintenanceStep{}
 }
 
-// maxRecounts limits the writes that are forced after a compaction to make etcd update its usage
-// figure. Two writes are enough unless there are concurrent reads.
+// maxRecounts limits the number of writes that are forced after a compaction so that etcd updates
+// its reported space usage. Two writes are enough unless there are concurrent reads.
 const maxRecounts = 10
 
-// recounting returns the step that forces a write, so that etcd updates its usage figure. etcd
-// counts the pages freed by a compaction as used until later database transactions have committed.
-// Without a forced write, an idle cluster with a full catalog would never commit one.
+// recounting returns the step that forces a write, so that etcd updates its reported space usage.
+// After a compaction, etcd counts the freed pages as used until further writes have been committed.
+// An idle cluster with a full catalog would never make such a write.
 func (l load) recounting() maintenanceStep {
 	if l.full && !l.alarm && !l.diskFull && !l.history && l.recounts < maxRecounts {
 		return maintenanceStep{kind: recount, reason: "freed pages may still count as used"}

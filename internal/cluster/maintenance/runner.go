@@ -21,7 +21,8 @@ import (
 
 // Runner compacts and defragments both etcds and enforces their quotas. All fields are required.
 type Runner struct {
-	// Session returns the session of the running server, or an error if it is not running.
+	// Session returns the local server's state and etcd clients, or an error if that server is not
+	// running.
 	Session func() (*etcd.Session, error)
 	// Catalog and Apps are this server's members of the catalog etcd and of the app etcd.
 	Catalog, Apps *etcd.Member
@@ -35,23 +36,24 @@ type Runner struct {
 }
 
 const (
-	// Interval is how often the size of the local etcd member is checked, which is cheap. One check
-	// in every fullCheckEvery also queries the other members.
+	// Interval is how often the database size of the local etcd member is checked. This check is
+	// cheap. The other members are queried only once every fullCheckEvery checks.
 	Interval       = 500 * time.Millisecond
 	fullCheckEvery = 120
 	// minCompactInterval is the minimum time between compactions while the catalog is full. It does
 	// not apply to compactions that are triggered by the amount of data written.
 	minCompactInterval = 2 * time.Second
-	// sweepInterval is how often unreferenced content is deleted.
+	// sweepInterval is how often orphaned data, to which no record refers, is deleted from etcd.
 	sweepInterval = time.Hour
 	// defragTimeout is the timeout for one defragmentation.
 	defragTimeout = 5 * time.Minute
 )
 
 // Run keeps the catalog and the app etcd within their quotas until ctx is done. Every server calls
-// Run, but only the server whose member is the etcd leader does the work. The cluster leader is not
-// used, because no cluster leader can be elected while etcd rejects writes, whereas an etcd leader
-// exists whenever there is quorum.
+// Run, but only the server whose etcd member is the Raft leader does the work.
+//
+// This work cannot be left to the cluster's leader, because no cluster leader can be elected while
+// etcd rejects writes. A Raft leader exists whenever there is quorum.
 func (r *Runner) Run(ctx context.Context, view *catalog.View) error {
 	p, err := r.Session()
 	if err != nil {
@@ -65,7 +67,7 @@ func (r *Runner) Run(ctx context.Context, view *catalog.View) error {
 	return nil
 }
 
-// etcdTarget describes an etcd to maintain.
+// etcdTarget describes an etcd cluster that is to be compacted and defragmented.
 type etcdTarget struct {
 	// name identifies the etcd in log messages.
 	name  string
@@ -125,9 +127,10 @@ func (r *Runner) catalogTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 	}
 }
 
-// FullCatalogPass returns a function that queries the database size of every catalog etcd member
-// and then takes one step, such as a compaction or a defragmentation. Run queries every member only
-// once a minute. e must be the etcd leader. FullCatalogPass is for tests.
+// FullCatalogPass is for tests. It returns a function that queries the database size of every
+// catalog etcd member and then takes one step, such as a compaction or a defragmentation. With that
+// function, a test need not wait for Run, which queries all members only once a minute. e must be
+// the etcd leader.
 func (r *Runner) FullCatalogPass(p *etcd.Session, view *catalog.View, e *etcd.Server) func(context.Context) error {
 	u := &maintainer{etcdTarget: r.catalogTarget(p, view), runner: r, etcd: e}
 	return func(ctx context.Context) error {
@@ -151,24 +154,26 @@ type maintainer struct {
 	etcd   *etcd.Server
 
 	checks int
-	// The before field is etcd's revision at the previous size check, and the now field is its
-	// revision at the current one. Revisions up to the previous check may be compacted, because
-	// only lagging clients still need them.
+	// The "before" field is etcd's revision at the previous check of the database size. The "now"
+	// field is its revision at the current check. Revisions up to the previous check may be
+	// compacted, because only lagging clients still need them.
 	before, now int64
-	// compacted is the revision of the last compaction, and compactedAt is its time on the boottime
-	// clock. floor is the number of bytes in use after it.
+	// compacted is the revision of the last compaction. compactedAt is the time of that compaction
+	// on the boottime clock. The "floor" field is the number of bytes that were in use after that
+	// compaction.
 	compacted   int64
 	compactedAt time.Duration
 	floor       int64
-	// counted is set if there was a write since the last compaction, so that etcd's usage figure is
-	// up to date. recounts is the number of writes that were forced for that purpose.
+	// counted is set if there has been a write since the last compaction. etcd reports accurate
+	// space usage only after such a write. The "recounts" field is the number of writes that were
+	// forced for this purpose.
 	counted  bool
 	recounts int
 	swept    time.Duration // swept is the time of the last sweep, or 0 if there was none.
 }
 
-// pass takes one step to keep etcd within its quota, such as a compaction or a defragmentation. The
-// result again is true if another step may follow immediately.
+// pass takes one step to keep etcd within its quota, such as a compaction or a defragmentation. It
+// returns true if another step may follow immediately.
 func (u *maintainer) pass(ctx context.Context) (again bool, err error) {
 	st := u.view.State()
 	if st == nil {
@@ -188,7 +193,7 @@ func (u *maintainer) pass(ctx context.Context) (again bool, err error) {
 	return false, u.maybeSweep(ctx, st)
 }
 
-// measure collects the input for the planner.
+// measure collects etcd's current space usage, as input for planMaintenance.
 func (u *maintainer) measure(ctx context.Context, st *catalog.State) (load, error) {
 	server, now := u.etcd.Embedded.Server, u.runner.Boottime()
 	l := load{quota: u.quota, full: u.full(u.etcd, st), recounts: u.recounts}
@@ -215,8 +220,8 @@ func (u *maintainer) measure(ctx context.Context, st *catalog.State) (load, erro
 	return l, nil
 }
 
-// hasSingleVoter reports whether there is only one voter. A full disk matters only in that case,
-// because a cluster with more voters continues without the affected one.
+// hasSingleVoter reports whether the cluster has only one voter. A voter's full disk matters only
+// in that case, because a cluster with more voters continues without that voter.
 func hasSingleVoter(st *catalog.State) bool { return len(st.Voters()) == 1 }
 
 // peerLoads queries the database sizes of the other etcd members.
@@ -259,8 +264,8 @@ func (u *maintainer) execute(ctx context.Context, step maintenanceStep) error {
 	case transferLeadership:
 		return u.etcd.Embedded.Server.MoveLeader(bounded, u.etcd.ID(), step.member)
 	case recount:
-		// Granting a lease writes to the database without creating history, and the lease expires
-		// automatically.
+		// Force a write by granting a lease. A grant writes to the database without creating a
+		// revision, and the lease expires automatically.
 		if _, err := u.client().Grant(bounded, 1); err != nil {
 			return err
 		}
@@ -279,8 +284,8 @@ func (u *maintainer) execute(ctx context.Context, step maintenanceStep) error {
 	return nil
 }
 
-// compact discards the etcd revisions that were already old at the previous check of the database
-// size.
+// compact discards etcd's history up to the revision that was current at the previous check of the
+// database size.
 func (u *maintainer) compact(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, defragTimeout)
 	defer cancel()

@@ -20,10 +20,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// This file manages the app etcd, a second etcd that stores app data so that no app can fill or
-// overload the catalog (docs/decisions/0044). It is bootstrapped on first use. Its members are
-// chosen from the catalog's voters, by the same rules that choose those voters. Its membership
-// changes only while the set of voters is stable.
+// This file manages the app etcd. App data is kept in this second etcd so that no app can fill or
+// overload the catalog (docs/decisions/0044). The app etcd is bootstrapped on first use. Its
+// members are chosen from the catalog's voters, by the same rules by which the voters are chosen.
+// Its membership changes only while the set of voters is stable.
 
 const (
 	// appEtcdPollInterval is the time between checks of whether the app etcd has started.
@@ -81,7 +81,8 @@ func (m *Manager) AppClient(ctx context.Context, view *catalog.View) (*clientv3.
 	}
 }
 
-// appCluster returns the app etcd's cluster, or nil if it has not been bootstrapped.
+// appCluster returns a description of the app etcd's membership, or nil if the app etcd has not
+// been bootstrapped.
 func (m *Manager) appCluster(p *etcd.Session, st *catalog.State) (*etcdCluster, error) {
 	endpoints := appEtcdEndpoints(st)
 	if len(endpoints) == 0 {
@@ -109,9 +110,9 @@ func (m *Manager) appEtcdConfig(st *catalog.State) etcd.Config {
 	return c
 }
 
-// appClusterIfStable returns the app etcd's cluster for the leader to reconcile. It returns nil
-// while the catalog's voters are changing, because the app etcd's members are chosen from those
-// voters.
+// appClusterIfStable returns a description of the app etcd's membership, for the leader to
+// reconcile. It returns nil while the catalog's voters are changing, because the app etcd's members
+// are chosen from those voters.
 func (m *Manager) appClusterIfStable(p *etcd.Session, st *catalog.State) (*etcdCluster, error) {
 	voters := 0
 	for s := range st.Servers.Values() {
@@ -128,8 +129,8 @@ func (m *Manager) appClusterIfStable(p *etcd.Session, st *catalog.State) (*etcdC
 	return m.appCluster(p, st)
 }
 
-// recordAppMembers stores the app etcd's membership in the cluster record, which makes servers
-// start or stop their members.
+// recordAppMembers stores the list of app etcd members in the cluster record. Each server then
+// starts or stops its own etcd member to match that list.
 func (l *voterLeader) recordAppMembers(ctx context.Context, st *catalog.State, members []member) error {
 	var all []*argonv1.AppEtcdMember
 	for _, m := range members {
@@ -175,8 +176,9 @@ func (m *Manager) followAppEtcd(ctx context.Context, p *etcd.Session, st *catalo
 	return a.followRecord(ctx, p, st)
 }
 
-// startExistingAppEtcd starts the app etcd from this server's existing data. It runs when the
-// daemon starts, and again if etcd has no leader and other servers' addresses have changed.
+// startExistingAppEtcd starts this server's member of the app etcd from its existing data. It is
+// called when the daemon starts. It is called again if the app etcd has no leader and other
+// servers' addresses have changed.
 func (m *Manager) startExistingAppEtcd(ctx context.Context, st *catalog.State, config etcd.Config) error {
 	running, _ := m.Apps.ID()
 	if running != 0 && !m.Apps.Leaderless() {
@@ -200,12 +202,12 @@ func (m *Manager) startExistingAppEtcd(ctx context.Context, st *catalog.State, c
 	return m.Apps.Start(context.WithoutCancel(ctx), config)
 }
 
-// bootstrapAppEtcd starts the app etcd as a single member and records its member ID. No client
-// connects until the ID is recorded.
+// bootstrapAppEtcd starts the app etcd with a single member, and records that member's ID in the
+// catalog. No client connects until the ID is recorded.
 //
-// An etcd that is stopped before it has persisted its first member never elects a leader. The
-// member ID is therefore recorded only once etcd is ready, and the data of an earlier attempt is
-// discarded.
+// The ID is recorded only once etcd is ready, and any data from an earlier attempt is discarded.
+// This is because an etcd that was stopped before it persisted its first member can never elect a
+// leader.
 func (m *Manager) bootstrapAppEtcd(ctx context.Context, p *etcd.Session, config etcd.Config) error {
 	running, _ := m.Apps.ID()
 	if running == 0 {

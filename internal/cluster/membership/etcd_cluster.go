@@ -8,25 +8,27 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 )
 
-// etcdCluster describes the membership of the catalog etcd or the app etcd. Both change by the same
-// rules.
+// etcdCluster describes the membership of either the catalog etcd or the app etcd. Membership
+// changes follow the same rules in the two etcds.
 type etcdCluster struct {
-	// local is this server's member, and config is the configuration to start it with.
+	// local is this server's member of the etcd cluster. The "config" field is the configuration
+	// with which that member is started.
 	local  *etcd.Member
 	config etcd.Config
 	client *clientv3.Client
-	// memberID returns a server's recorded member ID, or 0 if it has none.
+	// memberID returns the etcd member ID that the catalog records for a server, or 0 if there is
+	// none.
 	memberID func(*argonv1.Server) uint64
-	// peerPort returns the peer port of a server's member.
+	// peerPort returns the peer port of a server's etcd member.
 	peerPort func(*argonv1.Server) uint32
 }
 
-// peerURL returns the peer URL of a server's member.
+// peerURL returns the peer URL of a server's etcd member.
 func (a *etcdCluster) peerURL(s *argonv1.Server) string {
 	return identity.URL(s.GetAddress(), int(a.peerPort(s)))
 }
 
-// catalogCluster returns the catalog etcd's cluster.
+// catalogCluster returns a description of the catalog etcd's membership.
 func (m *Manager) catalogCluster(p *etcd.Session) *etcdCluster {
 	id := m.Identity()
 	return &etcdCluster{

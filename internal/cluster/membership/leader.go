@@ -20,19 +20,19 @@ import (
 )
 
 const (
-	// voterTick is the maximum delay of a membership change that is triggered only by time, such as
-	// the end of a grace period.
+	// voterTick is the maximum time between checks of etcd's membership. It bounds the delay of a
+	// change that becomes due through time alone, such as at the end of a grace period.
 	voterTick = 5 * time.Second
-	// learnerTick is how often a learner is checked for having caught up.
+	// learnerTick is how often the leader checks whether an etcd learner has caught up.
 	learnerTick = 200 * time.Millisecond
 	// passDelayPerServer is multiplied by the number of servers to give the delay between
 	// reconciliation passes. The delay grows with the cluster because each pass visits all servers.
 	passDelayPerServer = 500 * time.Microsecond
 )
 
-// Lead reconciles the membership of the catalog etcd and the app etcd one step at a time, until ctx
-// is done. It runs on the leader. It can be interrupted at any point, because etcd's member list is
-// authoritative and the catalog records are updated to match it.
+// Lead runs on the leader until ctx is done. It reconciles the membership of the catalog etcd and
+// the app etcd, one step at a time. It can safely be interrupted at any point, because etcd's
+// member list is authoritative and the catalog records are updated to match that list.
 func (m *Manager) Lead(ctx context.Context, view *catalog.View) error {
 	p, err := m.Session()
 	if err != nil {
@@ -59,11 +59,12 @@ type voterLeader struct {
 	view    *catalog.View
 	// cluster returns the etcd to reconcile, or nil if there is nothing to do yet.
 	cluster func(*catalog.State) (*etcdCluster, error)
-	// record stores the membership in the catalog.
+	// record stores the list of etcd members in the catalog.
 	record func(context.Context, *catalog.State, []member) error
-	// ineligible reports whether a server cannot be a member.
+	// ineligible reports whether a server is barred from being a member of this etcd.
 	ineligible func(*argonv1.Server) bool
-	// missing holds the boottime at which this leader first saw each server without a lease.
+	// missing maps each server that has no lease to the time (CLOCK_BOOTTIME) at which this leader
+	// first noticed that.
 	missing map[string]time.Duration
 	// updatedURLs holds the peer URLs that this leader has set in etcd, by member ID.
 	updatedURLs map[uint64]string
@@ -82,7 +83,7 @@ func (l *voterLeader) run(ctx context.Context) {
 		changed := l.view.ChangedAmong(catalog.KindServer, catalog.KindLease, catalog.KindCluster)
 		again, err := l.pass(ctx)
 		errLog.Report(ctx, err)
-		// This rate-limits passes, because records may change frequently.
+		// Pause between reconciliation passes, because catalog records may change very frequently.
 		_ = backoff.Sleep(ctx, learnerTick)
 		if again {
 			continue
@@ -98,8 +99,8 @@ func (l *voterLeader) run(ctx context.Context) {
 	}
 }
 
-// pass takes one step towards the desired etcd membership. The result again is true if the caller
-// must run another pass even if no catalog record changes.
+// pass takes one step towards the desired etcd membership. It returns true if the caller must run
+// another pass even if no catalog record changes.
 func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	st := l.view.State()
 	if st == nil {
@@ -146,13 +147,13 @@ func hasLearner(members []member) bool {
 	return false
 }
 
-// membersOf maps etcd members to servers. A member that has started is identified by its name,
-// which is the server's ID. A member that has not started is identified by the member ID in a
-// server's record, or by the peer URL that it was added with.
+// membersOf determines the server to which each etcd member belongs. A member that has started has
+// the server's ID as its name. A member that has not started is matched by the member ID in a
+// server's record, or by its peer URL.
 //
-// updatedURLs holds the new peer URLs that have already been set for members whose address changed.
-// It is needed because the member list can be stale: it shows only what the responding member
-// knows.
+// updatedURLs holds the peer URLs that have already been updated in etcd after an address change.
+// The member list might not show those updates yet, because it reflects only what the responding
+// member knows.
 func (a *etcdCluster) membersOf(list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], updatedURLs map[uint64]string) []member {
 	byPeer, byMember := make(map[string]string, servers.Len()), make(map[uint64]string, servers.Len())
 	for id, s := range servers.All() {
@@ -221,8 +222,8 @@ func (l *voterLeader) execute(ctx context.Context, a *etcdCluster, st *catalog.S
 	return err
 }
 
-// recordVoters stores etcd's membership in the servers' records, which makes each server start or
-// stop its own etcd.
+// recordVoters stores each server's etcd membership in that server's record. Each server then
+// starts or stops its own etcd member to match its record.
 func (l *voterLeader) recordVoters(ctx context.Context, st *catalog.State, members []member) error {
 	for id, s := range st.Servers.All() {
 		role, memberID := argonv1.VoterRole_VOTER_ROLE_CLIENT, uint64(0)

@@ -27,14 +27,16 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
-// Manager reconciles the membership of the catalog etcd and of the app etcd. Every server runs Run,
-// and the leader also runs Lead. All exported fields are required.
+// Manager reconciles the membership of the catalog etcd and of the app etcd. Every server calls
+// Manager.Run, and the leader also calls Manager.Lead. All exported fields are required.
 type Manager struct {
-	// Session returns the session of the running server, or an error if it is not running.
+	// Session returns the local server's state and etcd clients, or an error if that server is not
+	// running.
 	Session func() (*etcd.Session, error)
 	// Identity returns the current contents of server.json.
 	Identity func() identity.Server
-	// SaveEndpoints stores the servers through which the next start can reach the catalog.
+	// SaveEndpoints saves the endpoints that this server will use to reach the catalog after its
+	// next start.
 	SaveEndpoints func([]identity.Endpoint) error
 	// SaveDataAddress stores the data address on which this server listens.
 	SaveDataAddress func(string) error
@@ -42,7 +44,7 @@ type Manager struct {
 	Catalog, Apps *etcd.Member
 	// CatalogConfig returns the configuration of this server's member of the catalog etcd.
 	CatalogConfig func(*identity.Server) etcd.Config
-	// Access protects both etcds.
+	// Access authorizes and limits the requests to the catalog etcd and the app etcd.
 	Access *access.Policy
 	// ServerCount is the last known number of servers in the cluster.
 	ServerCount *atomic.Int64
@@ -56,13 +58,16 @@ type Manager struct {
 	appURLs map[string]string
 }
 
-// ownVoterRetry is the delay after a failure to reconcile this server's etcd with its record.
+// ownVoterRetry is the retry delay after this server has failed to start or stop its etcd member to
+// match its catalog record.
 const ownVoterRetry = 500 * time.Millisecond
 
-// Run keeps this server's record up to date, starts or stops its etcd members to match the records,
-// and points the client at the voters, until ctx is done. It returns ErrRemoved when the server is
-// no longer part of the cluster. A removed voter keeps running until the leader has replaced it,
-// because quorum might otherwise be lost.
+// Run performs this server's membership tasks until ctx is done. It keeps the server's catalog
+// record up to date, and starts or stops the local etcd members as the catalog specifies. It also
+// keeps the etcd client's endpoints set to the current voters.
+//
+// Run returns ErrRemoved when the server is no longer part of the cluster. A removed voter keeps
+// running until the leader has replaced it, because quorum might otherwise be lost.
 func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 	p, err := m.Session()
 	if err != nil {
@@ -124,18 +129,18 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 	return nil
 }
 
-// UpdateRecord writes this server's address, certificate expiry and trusted CAs to its record, if
-// they have changed. All other servers rely on the record.
+// UpdateRecord writes this server's address, certificate expiry and trusted CAs to its catalog
+// record, if they have changed. All other servers rely on that record.
 //
-// UpdateRecord compares the values with the record in etcd, not with a cached view. A stale view
-// could still show the correct values after Run has overwritten them with old ones. UpdateRecord
-// would then skip the write, and nothing would correct the record later.
+// UpdateRecord compares against the record in etcd, not against a cached view. Run may have
+// overwritten the record with old values while a stale view still shows the correct ones. A
+// comparison with that view would skip the write, and nothing would correct the record later.
 func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session) error {
 	return m.updateRecord(ctx, p, nil)
 }
 
-// updateRecord implements UpdateRecord. The cached argument is this server's record from the view,
-// or nil. If that record is up to date, updateRecord makes no request.
+// updateRecord implements UpdateRecord. The "cached" argument is this server's record from the
+// view, or nil. If that record is up to date, updateRecord makes no request.
 func (m *Manager) updateRecord(ctx context.Context, p *etcd.Session, cached *argonv1.Server) error {
 	log, now := m.Log, p.Credentials.Bundle()
 	is := &argonv1.Server{
@@ -190,12 +195,14 @@ func (m *Manager) stillMember(ctx context.Context, p *etcd.Session) bool {
 	return err != nil || slices.ContainsFunc(list.Members, func(one *etcdserverpb.Member) bool { return one.ID == id })
 }
 
-// FollowCatalog starts or stops this server's member of the catalog etcd to match its record.
+// FollowCatalog starts or stops this server's member of the catalog etcd, according to whether the
+// server's record lists it as a member.
 func (m *Manager) FollowCatalog(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	return m.catalogCluster(p).followRecord(ctx, p, st)
 }
 
-// followRecord starts or stops the local etcd member to match its record.
+// followRecord starts or stops the local etcd member, according to whether the catalog lists this
+// server as a member.
 func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *catalog.State) error {
 	running, failed := a.local.ID()
 	recorded := running == a.memberID(st.Servers.Get(p.Identity.ServerID))
@@ -210,8 +217,8 @@ func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *cat
 		return a.local.Remove()
 	}
 	if err != nil && recorded && running != 0 {
-		// Stop the member so that it can be restarted, because its failure might be the reason why
-		// there is no quorum.
+		// The local etcd member has failed, and the member list is unavailable. Restart the member
+		// anyway, because its failure might be the reason why there is no quorum.
 		a.local.Stop()
 		return a.local.Start(context.WithoutCancel(ctx), a.config)
 	}
@@ -239,9 +246,10 @@ func (a *etcdCluster) followRecord(ctx context.Context, p *etcd.Session, st *cat
 	return a.join(ctx, p, list.Members, members[mine].id)
 }
 
-// join starts etcd as the member that was added for this server. It takes the peers from etcd's
-// member list, because the catalog can lack one of them: a removed server stays an etcd member
-// until this server has replaced it as a voter.
+// join starts the local etcd member after the leader has added it to the etcd cluster. It takes the
+// list of peers from etcd and not from the catalog, because the catalog can be missing a peer. A
+// server that was removed from the catalog stays an etcd member until this server has replaced it
+// as a voter.
 func (a *etcdCluster) join(ctx context.Context, p *etcd.Session, members []*etcdserverpb.Member, own uint64) error {
 	var peers []string
 	for _, one := range members {
@@ -259,8 +267,8 @@ func (a *etcdCluster) join(ctx context.Context, p *etcd.Session, members []*etcd
 	return a.local.Start(context.WithoutCancel(ctx), c)
 }
 
-// followVoters points the client at the voters, and saves their addresses in server.json for the
-// next start.
+// followVoters sets the etcd client's endpoints to the current voters. It also saves their
+// addresses in server.json for the next start.
 func (m *Manager) followVoters(p *etcd.Session, st *catalog.State) error {
 	var voters []string
 	for _, s := range st.Voters() {

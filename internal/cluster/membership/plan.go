@@ -28,7 +28,8 @@ type candidate struct {
 	downFor time.Duration
 	// ineligible is set if the server must not be a member of this etcd.
 	ineligible bool
-	// drained reports whether the server may be switched off at any time.
+	// drained is set if the server is drained, which means that an operator may switch it off at
+	// any time.
 	drained bool
 }
 
@@ -40,7 +41,8 @@ type member struct {
 	server string
 	// learner is set if the member does not vote yet.
 	learner bool
-	// started is set once the member has published its name, which it does on its first start.
+	// started is set once the etcd member has published its name. A member does so the first time
+	// that it starts.
 	started bool
 	// moved is set if the server's address differs from the peer URL in etcd.
 	moved bool
@@ -49,7 +51,8 @@ type member struct {
 // voterStep is one change of etcd's membership. etcd allows only one at a time.
 type voterStep struct {
 	kind voterStepKind
-	// server is the server to add, and member is the member to promote or remove.
+	// server is the ID of the server to add to etcd. The "member" field identifies the etcd member
+	// to promote or remove.
 	server string
 	member uint64
 	reason string
@@ -79,13 +82,16 @@ func (s voterStep) String() string {
 	return "nothing"
 }
 
-// planVoters returns the next step towards the desired set of voters.
+// planVoters returns the next step towards the desired set of voters. It never returns a step after
+// which the live voters would lack quorum.
 //
 // A new voter is first added as a learner, which does not count towards quorum until it has caught
-// up. All learners are added before the first is promoted, because etcd rejects new members for a
-// while after a promotion, and an even number of voters should be short-lived. A lost voter is
-// removed before its replacement is added, because etcd rejects new members while a member is
-// unreachable. planVoters never returns a step after which the live voters would lack quorum.
+// up. All learners are added before any is promoted. One reason is that etcd rejects new members
+// for a while after a promotion. The other is that the number of voters should be even for as short
+// a time as possible.
+//
+// A lost voter is removed before its replacement is added, because etcd rejects new members while a
+// member is unreachable.
 func planVoters(e planInput) voterStep {
 	for _, step := range []func() voterStep{e.readdressing, e.dropLearner, e.removal, e.addition, e.promotion} {
 		if s := step(); s.kind != noStep {
@@ -95,8 +101,8 @@ func planVoters(e planInput) voterStep {
 	return voterStep{}
 }
 
-// readdressing updates the peer URL of a member that has moved. It runs first, because other steps
-// may be waiting for that member.
+// readdressing returns the step that updates the peer URL of an etcd member whose address has
+// changed. This step comes first, because other steps may be waiting for that member.
 func (e planInput) readdressing() voterStep {
 	for _, m := range e.members {
 		if m.moved {
@@ -135,10 +141,10 @@ func (e planInput) hasSuccessor() bool {
 	})
 }
 
-// shouldReplaceDrained reports whether a drained voter should be replaced. That is the case if
-// quorum depends on drained voters and an undrained server can vote instead. In addition, the
-// cluster must have the desired number of voters, all of them alive, so that only one voter is
-// replaced at a time.
+// shouldReplaceDrained reports whether a voter on a drained server should be replaced. That is the
+// case if quorum depends on drained servers and an undrained server can vote instead. To ensure
+// that only one voter is replaced at a time, the cluster must also have the desired number of
+// voters, and all of them must be alive.
 func (e planInput) shouldReplaceDrained() bool {
 	voters, staying := e.voters(), 0
 	for _, m := range voters {
@@ -165,7 +171,7 @@ func (e planInput) learners() []member {
 	return slices.DeleteFunc(slices.Clone(e.members), func(m member) bool { return !m.learner })
 }
 
-// dropLearner removes a learner that will not become a voter.
+// dropLearner returns the step that removes an etcd learner that will not become a voter.
 func (e planInput) dropLearner() voterStep {
 	for _, m := range e.learners() {
 		switch {
@@ -178,7 +184,8 @@ func (e planInput) dropLearner() voterStep {
 	return voterStep{}
 }
 
-// promotion promotes a learner to a voter. etcd rejects that until the learner has caught up.
+// promotion returns the step that promotes an etcd learner to a voter. etcd rejects the promotion
+// until the learner has caught up.
 func (e planInput) promotion() voterStep {
 	for _, m := range e.learners() {
 		if m.started && e.alive(m) {
@@ -188,7 +195,7 @@ func (e planInput) promotion() voterStep {
 	return voterStep{}
 }
 
-// retainedVoters returns the voters that are not lost.
+// retainedVoters returns the voters that do not need to be replaced (see planInput.lost).
 func (e planInput) retainedVoters() []member {
 	return slices.DeleteFunc(e.voters(), e.lost)
 }
@@ -198,8 +205,9 @@ func (e planInput) missing() int {
 	return e.desiredVoters() - len(e.retainedVoters())
 }
 
-// removal returns the step that removes a voter, if that voter's server has left the cluster, if
-// there are too many voters, or if the voter is lost and can be replaced.
+// removal returns the step that removes a voter. A voter is removed if its server has left the
+// cluster, or if there are too many voters. A voter that is not expected to return is also removed,
+// provided that another server can replace it.
 func (e planInput) removal() voterStep {
 	voters := e.voters()
 	slices.SortFunc(voters, e.worstFirst)
@@ -243,7 +251,8 @@ func (e planInput) worstFirst(a, b member) int {
 	)
 }
 
-// crowding measures how many voters and learners share a server's zones.
+// crowding measures how many voters and learners are in the same zone as the given server,
+// including the enclosing zones.
 func (e planInput) crowding(server string) uint64 {
 	s := e.find(server)
 	if s == nil {
@@ -274,11 +283,12 @@ func (e planInput) hasQuorumWithout(without member) bool {
 	return alive > all/2
 }
 
-// addition adds a learner if a voter is missing.
+// addition returns the step that adds an etcd learner, if the cluster has too few voters.
 func (e planInput) addition() voterStep {
 	learners := len(e.learners())
 	best := e.best()
-	// canGrow prevents adding a second voter without a third, which would reduce availability.
+	// The canGrow check avoids adding a second voter when no third can follow, because two voters
+	// are less available than one.
 	if best == nil || learners >= min(e.missing(), etcd.MaxLearners) || !e.canGrow() {
 		return voterStep{}
 	}
@@ -288,8 +298,9 @@ func (e planInput) addition() voterStep {
 	}
 }
 
-// best returns the server that should vote next: preferably an undrained one, then one in the zone with
-// the fewest voters, then the oldest. It returns nil if no server can vote.
+// best returns the server that should become the next voter, or nil if no server can vote. It
+// prefers undrained servers. Among those, it prefers the zone with the fewest voters, and then the
+// oldest server.
 func (e planInput) best() *candidate {
 	var best *candidate
 	for i, s := range e.servers {
@@ -308,8 +319,8 @@ func (e planInput) best() *candidate {
 	return best
 }
 
-// canGrow reports whether enough servers are alive or voting to reach a larger, odd number of
-// voters.
+// canGrow reports whether the cluster has enough servers to raise the number of voters to a larger
+// odd number. It counts the servers that are alive or are already voters.
 func (e planInput) canGrow() bool {
 	n := 0
 	for _, s := range e.servers {

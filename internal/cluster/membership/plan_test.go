@@ -90,8 +90,9 @@ func TestPlanVoters(t *testing.T) {
 	}
 }
 
-// TestPlanVotersProperties checks that no step loses quorum, whatever happens to the servers, and
-// that the voters converge to the desired set in a few steps once the faults stop.
+// TestPlanVotersProperties checks that no planned change to the voters loses quorum, whatever
+// faults the servers suffer. Once the faults stop, the voters must converge to the desired set in a
+// few steps.
 func TestPlanVotersProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &voterSimulation{t: t, nextID: 1}

@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// LeadRelays chooses the servers that relay the catalog to the others in a large cluster, until ctx
-// is done (docs/decisions/0055). It runs on the leader. The number of relays depends on the
-// cluster's size. The least argument is the minimum number.
+// LeadRelays runs on the leader until ctx is done. It chooses the servers that relay the catalog to
+// other servers in a large cluster (docs/decisions/0055). The number of relays depends on the
+// cluster's size, and the "least" argument sets its minimum.
 func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int) error {
 	p, err := m.Session()
 	if err != nil {

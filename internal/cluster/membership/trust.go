@@ -21,8 +21,8 @@ import (
 // look up the trusted CAs at each handshake. etcd reads them only at startup, so etcd is restarted,
 // one server at a time.
 
-// restartLeaderTimeout is how long a restarted etcd may be without a leader before the rolling
-// restart continues.
+// restartLeaderTimeout is how long to wait for a restarted etcd member to find a leader. After that
+// time, the rolling restart of the etcd members continues anyway.
 const restartLeaderTimeout = 10 * time.Second
 
 // followCAs makes this server and its etcds trust the CAs in the cluster record.
@@ -64,7 +64,8 @@ func (m *Manager) updateTrust(creds *pki.Credentials, c *argonv1.Cluster) error 
 	if err != nil {
 		return fmt.Errorf("parse cluster CA certificates: %w", err)
 	}
-	// This fails if the server's own certificate would no longer be valid.
+	// NewBundle fails if the server's own certificate would not be valid under the new list of
+	// trusted CAs.
 	next, err := pki.NewBundle(now.Certificate, trusted, successions, now.Certificate.Leaf.NotBefore)
 	if err != nil {
 		return fmt.Errorf("update trusted CAs: %w", err)
@@ -72,7 +73,8 @@ func (m *Manager) updateTrust(creds *pki.Credentials, c *argonv1.Cluster) error 
 	if err := errors.Join(m.Dir.SaveSuccessions(c), m.Dir.Write("ca.pem", bundle, 0o644)); err != nil {
 		return err
 	}
-	// The certificate may have been renewed concurrently.
+	// Start over if the credentials have changed in the meantime, as they do when the certificate
+	// is renewed.
 	if !creds.Current.CompareAndSwap(now, next) {
 		return m.updateTrust(creds, c)
 	}
@@ -91,9 +93,9 @@ func mayRestart(st *catalog.State, self string) bool {
 	return true
 }
 
-// trustedCAs returns the IDs of the CAs that this server reports as trusted in its record. If one
-// of its etcd members has not been restarted since the CAs changed, trustedCAs returns the older
-// set that the member still trusts.
+// trustedCAs returns the IDs of the trusted CAs to publish in this server's catalog record. An etcd
+// member reads its trusted CAs only when it starts. If a local etcd member has not been restarted
+// since the CAs changed, trustedCAs therefore returns that member's older list.
 func (m *Manager) trustedCAs(p *etcd.Session) []string {
 	own := pki.CAIDs(p.Credentials.Bundle().Trusted)
 	for _, s := range []*etcd.Member{m.Catalog, m.Apps} {

@@ -34,8 +34,9 @@ const (
 	PingTimeout = 5 * time.Second
 )
 
-// maxPeerResponse bounds one message from another server after decompression, in bytes. That server
-// may be confined. Streams carry at most 1 MiB of data in a message.
+// maxPeerResponse limits the size in bytes of one message from another server, after decompression.
+// The limit is needed because that server may be confined and is then untrusted. A legitimate
+// stream carries at most 1 MiB of data per message.
 const maxPeerResponse = 8 << 20
 
 // Clients connects to the other servers with this server's certificate. It is safe for concurrent
@@ -101,7 +102,8 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 		Protocols:           &protocols,
 		HTTP2:               &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
 	})}}
-	// A redirect to an http URL would leave TLS, and could reach this server's loopback interface.
+	// Do not follow redirects. A redirect to an http URL would bypass TLS, and could reach this
+	// server's loopback interface.
 	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	if p.clients == nil {
 		p.clients = map[string]*peerClient{}

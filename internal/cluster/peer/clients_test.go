@@ -17,12 +17,12 @@ import (
 
 func TestPeersLimitResponses(t *testing.T) {
 	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The zeros are compressed to a few kilobytes.
+		// Respond with 9 MiB of zeros, which compress to a few kilobytes on the wire.
 		connect.NewUnaryHandler(r.URL.Path, func(context.Context, *connect.Request[argonv1.FetchImageRequest]) (*connect.Response[argonv1.FetchImageResponse], error) {
 			return connect.NewResponse(&argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}), nil
 		}).ServeHTTP(w, r)
 	}))
-	// The constructors fail only for an unknown server.
+	// Ignore the errors. These client constructors fail only for an unknown server.
 	machines, _ := p.Machines("s")
 	apps, _ := p.Apps("s")
 	volumes, _ := p.Volumes("s")
@@ -44,7 +44,8 @@ func TestPeersLimitResponses(t *testing.T) {
 
 func errorOf[T any](_ T, err error) error { return err }
 
-// A compromised server must not make its peers send requests to their own loopback interface.
+// A compromised server must not be able to use an HTTP redirect to send a peer's requests to that
+// peer's own loopback interface.
 func TestPeersFollowNoRedirects(t *testing.T) {
 	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
 	defer internal.Close()

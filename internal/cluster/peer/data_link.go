@@ -60,10 +60,10 @@ func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(ad
 	if err != nil || !refused {
 		return conn, err
 	}
-	// Try the data address again, because the first attempt might have been refused only because
-	// the server was still starting. A server accepts no connection until it listens on both its
-	// main address and its data address (see dataport.Port.Serve), so it must be listening on both
-	// by now.
+	// The data address refused the connection, but the main address has just accepted one. The
+	// server may still have been starting during the first attempt, so try the data address again.
+	// The server must be listening there by now, because it accepts no connection until it listens
+	// on both addresses (see dataport.Port.Serve).
 	better, err := dial(link, linkTimeout)
 	if err != nil {
 		return conn, nil

@@ -20,7 +20,7 @@ import (
 func TestDataLinks(t *testing.T) {
 	type step struct {
 		after time.Duration
-		// link holds the results of the dials to the data address.
+		// link holds the simulated result of each attempt to dial the server's data address.
 		link []error
 		want string
 	}

@@ -11,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// VotersFor returns the live voters in the order in which a server should try them. The source
+// VotersFor returns the live voters in the order in which a server should try them. The "source"
 // argument names the voter from which the server receives catalog updates. That voter comes first,
-// because it is known to respond and because different servers use different sources. A witness
-// stores no data, so it comes last.
+// because it is known to respond. This also spreads the load, because different servers follow
+// different voters. A witness stores no data, so it comes last.
 func VotersFor(st *catalog.State, source string) []*argonv1.Server {
 	voters := slices.DeleteFunc(st.Voters(), func(s *argonv1.Server) bool { return !st.Leases.Has(s.GetMeta().GetId()) })
 	rank := func(s *argonv1.Server) int {

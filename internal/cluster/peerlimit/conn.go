@@ -13,28 +13,30 @@ const (
 	frameHeaderBytes = 9
 )
 
-// conn counts the bytes that gRPC buffers for each stream of a connection. Interceptors cannot do
-// that alone, because gRPC buffers a request before they run, and a response after they have
-// returned. conn therefore parses the HTTP/2 frame headers in both directions.
+// conn is a connection that counts the bytes that gRPC buffers for each of its streams. It does so
+// by parsing the HTTP/2 frame headers in both directions. Interceptors alone cannot count these
+// bytes, because gRPC buffers a request before the interceptors run, and buffers a response after
+// they have returned.
 type conn struct {
 	net.Conn
 	raw      net.Conn
 	port     *GRPC
 	serverID string
 	limited  func() bool
-	// The in scanner is used only by gRPC's reading goroutine, and the out scanner only by its
-	// writing goroutine.
+	// The "in" scanner is used only by the gRPC goroutine that reads the connection. The "out"
+	// scanner is used only by the gRPC goroutine that writes to it.
 	in, out frameScanner
 
 	mu sync.Mutex
 	// counted is set while the connection counts against Limits.Connections.
 	counted bool
-	// held maps the ID of each stream that is subject to the limits to its number of buffered
-	// bytes. It is nil after Close.
+	// held maps a stream's ID to the number of bytes that are buffered for that stream. It contains
+	// only the streams that are subject to limits. It is nil after Close.
 	held map[uint32]int
 }
 
-// connAddr lets GRPC.admit find the connection, which gRPC does not expose otherwise.
+// connAddr is a net.Addr that carries a pointer to its connection. GRPC.admit needs it because gRPC
+// exposes only a connection's address, not the connection itself.
 type connAddr struct {
 	net.Addr
 	conn *conn
@@ -42,7 +44,8 @@ type connAddr struct {
 
 func (c *conn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
 
-// Read never reads past the end of a frame, so c.in describes the frame that gRPC is handling.
+// Read implements net.Conn. It never reads past the end of an HTTP/2 frame, so the scanner c.in
+// always describes the frame that gRPC is currently handling.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p[:min(len(p), c.in.next())])
 	if c.in.advance(p[:n]) {
@@ -88,8 +91,8 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// open starts counting a stream that holds n bytes. It returns false if that would exceed one of
-// the given limits.
+// open counts a new stream and its first n bytes against the calling server's limits. It returns
+// false if that would exceed maxRequests or maxBytes.
 func (c *conn) open(stream uint32, n, maxRequests, maxBytes int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,8 +107,8 @@ func (c *conn) open(stream uint32, n, maxRequests, maxBytes int) bool {
 	return true
 }
 
-// hold counts n more bytes for a stream. If that exceeds the limit, it closes the underlying
-// connection and returns false.
+// hold adds n bytes to a stream's count of buffered bytes. If the calling server then exceeds its
+// byte limit, hold closes the connection and returns false.
 func (c *conn) hold(stream uint32, n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -142,7 +145,7 @@ func (c *conn) end(stream uint32) {
 // frameScanner finds the frame headers in one direction of an HTTP/2 connection.
 type frameScanner struct {
 	header [frameHeaderBytes]byte
-	// filled is the length of an incomplete header.
+	// filled is the number of bytes of the current frame header that have been seen so far.
 	filled int
 	// remaining is how much of the current payload has not been seen yet.
 	remaining int
@@ -156,7 +159,8 @@ func (s *frameScanner) next() int {
 	return frameHeaderBytes - s.filled
 }
 
-// advance consumes at most next() bytes, and reports whether they complete a header.
+// advance consumes p, and reports whether p completes a frame header. The length of p must not
+// exceed s.next().
 func (s *frameScanner) advance(p []byte) bool {
 	if s.remaining > 0 {
 		s.remaining -= len(p)

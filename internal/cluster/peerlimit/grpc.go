@@ -16,21 +16,21 @@ import (
 )
 
 const (
-	// maxHeaderBytes replaces gRPC's default of 16 MiB.
+	// maxHeaderBytes limits the size of a request's headers. It replaces gRPC's default of 16 MiB.
 	maxHeaderBytes = 64 << 10
 	// messagePrefix is the length of the header that gRPC puts before each message.
 	messagePrefix = 5
 	// maxRunning is the maximum number of unary handlers that run concurrently for one calling
-	// server; further requests wait. It is needed because a response counts towards the byte limit
-	// only after it has been built.
+	// server. Further requests wait. The byte limit alone cannot bound the memory that handlers
+	// use, because a response is counted only after it has been built.
 	maxRunning = 64
-	// priorityReserve is the number of extra requests, beyond Limits.Requests, that a server may
-	// have in progress for methods that GRPC.Priority selects.
+	// priorityReserve is the number of requests that a server may have in progress beyond
+	// Limits.Requests. Only priority methods (see GRPC.Priority) may use this reserve.
 	priorityReserve = 64
 )
 
-// errRefused has the code Unavailable, which makes clients retry. A client that knows another
-// server retries there.
+// errRefused rejects a request that exceeds the caller's limits. It has the code Unavailable, so
+// that clients retry, at another server if they know one.
 var errRefused = status.Error(codes.Unavailable, ErrExceeded.Error())
 
 // GRPC enforces per-server limits on the callers of a gRPC server. Its exported fields are
@@ -41,21 +41,23 @@ var errRefused = status.Error(codes.Unavailable, ErrExceeded.Error())
 // grow beyond Limits.Bytes.
 type GRPC struct {
 	Limits
-	// Peer returns the ID of a connection's peer, and a function that reports whether the limits
-	// apply to it. That can change while the connection is open.
+	// Peer returns the server ID of a connection's peer. It also returns a function that reports
+	// whether the limits apply to that peer, because the answer can change while the connection is
+	// open.
 	Peer func(tls.ConnectionState) (serverID string, limited func() bool)
-	// Priority reports whether a method is still admitted when other requests are refused.
+	// Priority reports whether calls to a method are still accepted from a server that has reached
+	// its normal limits.
 	Priority func(method string) bool
-	// Pending counts each connection until its TLS handshake is done. The handshake must require a
-	// client certificate.
+	// Pending limits unauthenticated connections. A connection counts as unauthenticated until its
+	// TLS handshake is done, so the handshake must require a client certificate.
 	Pending *Pending
 
 	usage
 	running sync.Map // server ID to a channel with one token for each running handler
 }
 
-// ServerOptions returns the options that apply the limits. They include the server's credentials,
-// and must precede other interceptors.
+// ServerOptions returns the gRPC server options that enforce the limits. The options include the
+// server's TLS credentials. They must come before any options that add other interceptors.
 func (g *GRPC) ServerOptions(config *tls.Config) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(countingCredentials{credentials.NewTLS(config), g}), grpc.MaxHeaderListSize(maxHeaderBytes),
@@ -143,8 +145,9 @@ func countStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handle
 	return handler(srv, ss)
 }
 
-// countedStream keeps a stream's byte count up to date. An incoming message stops counting when the
-// handler receives it, and an outgoing message starts counting when the handler sends it.
+// countedStream updates the number of buffered bytes that count against the caller's limit for one
+// stream. It subtracts an incoming message when the handler receives that message. It adds an
+// outgoing message when the handler sends that message.
 type countedStream struct {
 	grpc.ServerStream
 	request

@@ -46,7 +46,8 @@ func pendingOf(conn net.Conn) *PendingConn {
 	return pending
 }
 
-// connState counts a connection when it first becomes active, which is after the TLS handshake.
+// connState counts a connection against the peer's connection limit when the connection first
+// becomes active. That happens after the TLS handshake.
 func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
 	if state == http.StateClosed || state == http.StateHijacked {
 		if id, ok := h.counted.LoadAndDelete(conn); ok {

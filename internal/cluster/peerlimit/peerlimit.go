@@ -1,6 +1,6 @@
-// Package peerlimit bounds the connections, requests and buffered bytes that one untrusted server
-// can hold at another server's port. It also bounds the connections of peers that have not
-// authenticated (docs/decisions/0066).
+// Package peerlimit limits the resources that one untrusted server can consume at another server's
+// port: connections, requests and buffered bytes. It also limits the connections of peers that have
+// not authenticated (docs/decisions/0066).
 package peerlimit
 
 import (
@@ -11,7 +11,8 @@ import (
 // ErrExceeded is returned when a server has reached one of its limits.
 var ErrExceeded = errors.New("the remote server's limit on connections, requests or bytes in flight from one server was exceeded; try again later")
 
-// Counter counts one resource for each server. The zero value is ready, and safe for concurrent use.
+// Counter tracks each server's usage of one resource, such as connections. The zero value is ready
+// to use and is safe for concurrent use.
 type Counter struct {
 	mu   sync.Mutex
 	used map[string]int
@@ -42,7 +43,7 @@ func (c *Counter) Release(serverID string, n int) {
 	c.used[serverID] -= n
 }
 
-// Limits apply to each server at one port.
+// Limits holds the limits that one port applies to each calling server.
 type Limits struct {
 	Connections int
 	// Requests limits the requests in progress, including open streams.
@@ -52,7 +53,8 @@ type Limits struct {
 	Bytes int
 }
 
-// usage is what each server holds at one port.
+// usage counts the connections, requests and buffered bytes that each calling server has at one
+// port.
 type usage struct{ connections, requests, bytes Counter }
 
 // headerBytes estimates the memory of a request's headers.

@@ -15,25 +15,26 @@ const (
 	// connect to three ports at the same instant.
 	maxPending = 16384
 	// fairShareBytes is one IP address's fair share of the memory for unauthenticated connections.
-	// When that memory is full, the connections that put an address over its share are closed
-	// first.
+	// When that memory runs out, the first connections to be closed are those by which an address
+	// exceeds its share.
 	fairShareBytes = 64 * ConnectionBytes
 )
 
-// Pending bounds the connections whose peers have not authenticated, over all ports of a server.
-// Each counts as ConnectionBytes plus the bytes read from it. Pending is safe for concurrent use.
+// Pending limits the unauthenticated connections across all ports of a server. Each connection
+// counts as ConnectionBytes plus the bytes read from it. Pending is safe for concurrent use.
 //
-// A full Pending does not refuse new connections, because idle connections could then lock out all
-// peers. It closes the oldest connections instead, starting with those from addresses that exceeded
-// fairShareBytes. One address may use the whole capacity while no other address needs it.
+// When the limit is reached, Pending closes the oldest connections. It starts with those from
+// addresses that have exceeded fairShareBytes. It never refuses a new connection, because idle
+// connections could then lock out all peers. One address may use the whole capacity while no other
+// address needs it.
 type Pending struct {
 	maxBytes int
 
 	mu        sync.Mutex
 	bytes     int
 	byAddress map[string]int
-	// fair and excess are queues of *PendingConn, oldest first. A connection moves to the excess
-	// queue if it raises the total of its IP address above fairShareBytes.
+	// fair and excess are queues of *PendingConn, oldest first. A connection moves to the "excess"
+	// queue if it raises the memory used by its IP address above fairShareBytes.
 	fair, excess list.List
 }
 
@@ -42,7 +43,8 @@ func NewPending(connections int) *Pending {
 	return &Pending{maxBytes: connections * ConnectionBytes, byAddress: map[string]int{}}
 }
 
-// DefaultPending returns a Pending that leaves at least half of the process's file descriptors free.
+// DefaultPending returns a limiter for unauthenticated connections that lets them use at most half
+// of the process's file descriptors.
 func DefaultPending() *Pending {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
@@ -51,7 +53,8 @@ func DefaultPending() *Pending {
 	return NewPending(int(min(files.Cur/2, maxPending)))
 }
 
-// Track counts a new connection until the result is closed or marked as authenticated.
+// Track counts a new connection against the limit on unauthenticated connections. The count lasts
+// until the returned PendingConn is closed or marked as authenticated.
 func (p *Pending) Track(conn net.Conn) *PendingConn {
 	// Peers without an IP address are all counted under the empty string.
 	address, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
@@ -63,7 +66,8 @@ func (p *Pending) Track(conn net.Conn) *PendingConn {
 	return c
 }
 
-// Listener returns a listener whose connections are tracked. They have the type *PendingConn.
+// Listener wraps ln so that each accepted connection counts against the limit on unauthenticated
+// connections. The accepted connections have the type *PendingConn.
 func (p *Pending) Listener(ln net.Listener) net.Listener { return pendingListener{ln, p} }
 
 type pendingListener struct {
@@ -95,7 +99,8 @@ type PendingConn struct {
 	element *list.Element
 }
 
-// Read counts the bytes that it returns.
+// Read implements net.Conn. The bytes that it reads count against the memory limit for
+// unauthenticated connections.
 func (c *PendingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.Charge(n)
@@ -113,8 +118,8 @@ func (c *PendingConn) Close() error {
 // From then on, the caller is responsible for applying the authenticated peer's limits.
 func (c *PendingConn) Authenticated() { c.release() }
 
-// Charge counts n more bytes for the connection. If that exceeds the capacity, it closes
-// connections, possibly including this one.
+// Charge counts n more bytes against the memory limit for unauthenticated connections. If the limit
+// is exceeded, Charge closes some connections, possibly including this one.
 func (c *PendingConn) Charge(n int) {
 	if n <= 0 || c.removed.Load() {
 		return

@@ -54,8 +54,8 @@ func TestPendingEviction(t *testing.T) {
 	for _, tt := range []struct {
 		name           string
 		servers, flood func(int) string
-		// The before and after fields are the numbers of attacking connections that arrive before
-		// and after the legitimate servers connect.
+		// The "before" field is the number of attacking connections that arrive before the
+		// legitimate servers connect. The "after" field is the number that arrive afterwards.
 		before, after int
 	}{
 		{"servers share an address", one("127.0.0.1"), nil, 0, 0},

@@ -29,8 +29,8 @@ import (
 
 const (
 	caLifetime = 30 * 365 * 24 * time.Hour
-	// CertificateLifetime is the lifetime of a server certificate. A server renews it when a third
-	// remains.
+	// CertificateLifetime is the lifetime of a server certificate. A server renews its certificate
+	// when a third of the lifetime remains.
 	CertificateLifetime = 90 * 24 * time.Hour
 	// Backdate is how far in the past a new certificate's validity starts, so that servers whose
 	// clock is behind accept it.
@@ -38,9 +38,9 @@ const (
 	// CAKeySecret is the name under which the catalog stores the first CA's key. The keys of CAs
 	// that were created by rotation have names with this prefix.
 	CAKeySecret = "ca-key"
-	// ServerHostname is in the certificate of every server that may vote, and etcd accepts only
-	// those servers as peers. ConfinedHostname is in the certificates of the other servers. Client
-	// certificates contain neither.
+	// ServerHostname is the DNS name in the certificate of every server that has the vote role.
+	// etcd accepts only those servers as peers. ConfinedHostname is the DNS name in the
+	// certificates of all other servers. Client certificates contain neither name.
 	ServerHostname   = "server.argon.internal"
 	ConfinedHostname = "confined.argon.internal"
 )
@@ -104,7 +104,8 @@ func parseCA(certPEM, keyPEM []byte) (*CA, error) {
 	return &CA{Cert: cert, Key: key}, nil
 }
 
-// FindCA returns the CA with the given certificate, using read to load its key from the catalog.
+// FindCA returns the CA that has the given certificate. It calls the "read" function to load the
+// CA's private key from the catalog.
 func FindCA(certPEM string, read func(name string) ([]byte, error)) (*CA, error) {
 	key, err := read(CAKeySecretOf(certPEM))
 	if errors.Is(err, catalog.ErrNotFound) {
@@ -116,14 +117,16 @@ func FindCA(certPEM string, read func(name string) ([]byte, error)) (*CA, error)
 	return parseCA([]byte(certPEM), key)
 }
 
-// CAKeySecretOf returns the secret name for the key of a CA that was created by rotation.
+// CAKeySecretOf returns the name of the catalog secret that holds a CA's private key. It applies to
+// CAs that were created by rotation.
 func CAKeySecretOf(certPEM string) string { return CAKeySecret + "-" + record.CAID(certPEM) }
 
 // IssueServer signs a server's certificate, which is valid for both client and server
-// authentication. The certificate's only DNS name indicates whether the server is confined. Peers
+// authentication. The "joined" argument is the serial number of the certificate with which the
+// server joined, or is empty if the server is joining now.
+//
+// The certificate has a single DNS name, which indicates whether the server is confined. Peers
 // grant trust based on that name, so a DNS name must never contain text that the server chooses.
-// The joined argument is the serial number of the certificate that the server joined with, or empty
-// if it is joining now.
 func (a *CA) IssueServer(request []byte, s *argonv1.Server, joined string, now time.Time) (*x509.Certificate, error) {
 	id := s.GetMeta().GetId()
 	template := &x509.Certificate{
@@ -142,7 +145,7 @@ func (a *CA) IssueServer(request []byte, s *argonv1.Server, joined string, now t
 }
 
 // RecordCertificate stores a joining server's certificate details and trusted CAs in its record.
-// The first of cas is the issuer.
+// The first entry of cas is the CA that issued the certificate.
 func RecordCertificate(s *argonv1.Server, cert *x509.Certificate, cas []string) {
 	s.CertificateSerial, s.CertificateExpires = SerialOf(cert), timestamppb.New(cert.NotAfter)
 	s.IssuingCa, s.TrustedCas = cas[0], cas

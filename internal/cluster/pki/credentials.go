@@ -10,9 +10,8 @@ import (
 	"time"
 )
 
-// Credentials holds this server's certificate and the CAs that it trusts. New connections use the
-// current bundle, and existing connections are not affected by changes. Credentials is safe for
-// concurrent use.
+// Credentials holds this server's certificate and the CAs that the server trusts. A change to them
+// affects only new connections. Credentials is safe for concurrent use.
 type Credentials struct {
 	Current atomic.Pointer[Bundle]
 	// Superseded fires when a peer proves that the cluster was rebuilt by a disaster recovery that
@@ -20,22 +19,23 @@ type Credentials struct {
 	Superseded *Signal
 	// Removed fires when a voter rejects this server as removed from the cluster.
 	Removed *Signal
-	// Demoted is set while this server's record lacks the vote role. It is needed because the
-	// server's certificate is not replaced with a confined server's certificate until later.
+	// Demoted is set while this server's catalog record lacks the vote role. The certificate alone
+	// would not show this, because the server receives a confined server's certificate only some
+	// time after it loses the role.
 	Demoted atomic.Bool
 }
 
 // Bundle is an immutable snapshot of the credentials.
 type Bundle struct {
-	// Certificate is the server's certificate. The rest of its chain consists of the CA
-	// certificates, followed by the succession certificates. A joining server verifies one of the
-	// CA certificates by its fingerprint.
+	// Certificate is the server's certificate chain: its own certificate, then the CA certificates,
+	// then the succession certificates (see succession.go). The chain includes the CA certificates
+	// so that a joining server can verify one of them by its fingerprint.
 	Certificate tls.Certificate
 	// Identity is the identity in the server's certificate, and Signer is the CA that issued it.
 	Identity Identity
 	Signer   *x509.Certificate
-	// Trusted lists the trusted CAs, the current one first. There is a second one during a
-	// rotation.
+	// Trusted lists the trusted CAs, starting with the current CA. During a CA rotation, the list
+	// has a second entry.
 	Trusted []*x509.Certificate
 	pool    *x509.CertPool
 	// Successions holds the succession certificates, which prove that this server's CA has replaced
@@ -139,9 +139,9 @@ func (c *Credentials) ServerTLS(clients tls.ClientAuthType, protocols []string) 
 	return config
 }
 
-// useCurrentBundle makes a listener's TLS configuration look up the current certificate and CAs for
-// each connection. The resulting configuration also works when it is returned from the
-// GetConfigForClient callback of another configuration.
+// useCurrentBundle changes a listener's TLS configuration so that each new connection uses the
+// current certificate and CAs. The configuration also works if another configuration's
+// GetConfigForClient callback returns it.
 func (c *Credentials) useCurrentBundle(config *tls.Config) {
 	config.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &c.Bundle().Certificate, nil }
 	config.ClientCAs = c.Bundle().pool
@@ -159,8 +159,8 @@ func (c *Credentials) ClientTLS(serverID string, protocols []string) *tls.Config
 		MinVersion:           tls.VersionTLS13,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.Bundle().Certificate, nil },
 		NextProtos:           protocols,
-		// The default verification checks the address. VerifyConnection checks the chain and the
-		// identity instead.
+		// Skip Go's default verification, which would check the peer's address. VerifyConnection
+		// checks the certificate chain and the peer's identity instead.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			now := c.Bundle()

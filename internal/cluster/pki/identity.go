@@ -27,8 +27,9 @@ type Identity struct {
 	Kind Kind
 	// ID is the server's ID or the client's name.
 	ID string
-	// Serial is the certificate's serial number in hex. For a server, it is the serial of the
-	// certificate that the server joined with, which is also in its record.
+	// Serial is a certificate serial number in hex. For a client, it belongs to the certificate
+	// itself. For a server, it belongs to the certificate with which the server originally joined,
+	// and matches the serial number in the server's catalog record.
 	Serial string
 	// Expires is the certificate's expiry time.
 	Expires time.Time

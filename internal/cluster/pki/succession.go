@@ -14,10 +14,10 @@ import (
 )
 
 // This file implements succession certificates. Each disaster recovery creates a new CA and starts
-// a new era of the cluster, called an incarnation, in which no earlier certificate is accepted. In
-// a succession certificate, a former CA certifies the key of the CA that replaced it. Servers
-// append these certificates to their own certificate chain. A server from an earlier incarnation
-// requires this proof before it accepts that its cluster has been replaced.
+// a new incarnation of the cluster, which accepts no earlier certificates. A succession certificate
+// is signed by the former CA and certifies the key of the new CA. Servers append these certificates
+// to their own certificate chain. A server from an earlier incarnation believes that its cluster
+// has been replaced only after it has seen this proof.
 
 // ErrSuperseded is returned when the cluster was recovered without this server.
 var ErrSuperseded = errors.New("the cluster was recovered without this server")
@@ -26,8 +26,7 @@ const (
 	successionHost = "succession"
 )
 
-// CertifySuccession signs a certificate in which this CA names the given CA, next, as its
-// successor.
+// CertifySuccession signs a certificate that names the CA "next" as the successor of this CA.
 func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, now time.Time) (*x509.Certificate, error) {
 	serial, err := newSerial()
 	if err != nil {
@@ -51,8 +50,8 @@ func supersededBy(chain []*x509.Certificate, ca *x509.Certificate) uint32 {
 		if incarnation == 0 || c.CheckSignatureFrom(ca) != nil {
 			continue
 		}
-		// Anyone who has seen a succession certificate can replay it. It counts only if the peer's
-		// own certificate was issued by the last CA in the succession.
+		// Anyone who has seen a succession certificate can replay it. Accept it as proof only if
+		// the peer's own certificate was issued by the newest CA in the chain of successors.
 		if chain[0].CheckSignatureFrom(c) == nil {
 			return incarnation
 		}

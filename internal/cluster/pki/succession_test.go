@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestSuccessionIsProven checks that only a member of the recovered cluster can prove that this
-// cluster has replaced the old one.
+// TestSuccessionIsProven checks that, after a disaster recovery, only a server of the recovered
+// cluster can prove that the old cluster has been replaced.
 func TestSuccessionIsProven(t *testing.T) {
 	now := time.Now()
 	first, second := newTestCA(t), newTestCA(t)

@@ -10,12 +10,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// GRPCOption applies the limit to all requests of a gRPC server. It replaces the server's codec.
+// GRPCOption applies the limit on protobuf elements to all requests of a gRPC server. It replaces
+// the server's codec.
 func (limit Elements) GRPCOption() grpc.ServerOption {
 	return grpc.ForceServerCodecV2(grpcCodec{encoding.GetCodecV2(grpcproto.Name), limit})
 }
 
-// ConnectOption applies the limit to all requests of a Connect handler, in binary and in JSON.
+// ConnectOption applies the limit on protobuf elements to all requests of a Connect handler, in
+// both binary and JSON encoding.
 func (limit Elements) ConnectOption() connect.HandlerOption {
 	return connect.WithHandlerOptions(
 		connect.WithCodec(binaryCodec{limit}),

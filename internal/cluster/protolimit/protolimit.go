@@ -43,8 +43,8 @@ func (limit Elements) Unmarshal(wire []byte, v any) error {
 	return proto.Unmarshal(wire, m)
 }
 
-// CheckJSON returns an error if a JSON document may exceed the limit. It counts braces and commas,
-// including those in strings.
+// CheckJSON returns an error if a JSON document might have more elements than the limit allows. It
+// estimates their number by counting braces and commas, including those in strings.
 func (limit Elements) CheckJSON(text []byte) error {
 	if bytes.Count(text, []byte("{")) > int(limit) || bytes.Count(text, []byte(",")) > commasPerElement*int(limit) {
 		return limit.exceeded()
@@ -52,9 +52,9 @@ func (limit Elements) CheckJSON(text []byte) error {
 	return nil
 }
 
-// remaining returns the given allowance, left, minus the number of elements in an encoded message.
-// The result is negative if there are too many elements, or if they are nested too deeply. It does
-// not report malformed input, which the decoder rejects later.
+// remaining counts the elements in an encoded message and subtracts that count from the "left"
+// argument. The result is negative if there are too many elements, or if they are nested too
+// deeply. Malformed input is not reported here, because the decoder rejects it later.
 func remaining(wire []byte, message protoreflect.MessageDescriptor, left, depth int) int {
 	if depth == 0 {
 		return -1

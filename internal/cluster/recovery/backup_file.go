@@ -190,8 +190,8 @@ func ReadCopy(path string) (*catalog.State, CopyHead, error) {
 	return st, head, err
 }
 
-// Backup takes a backup of the catalog and passes its bytes to send. If omitKeys is set, the backup
-// excludes the cluster's keys.
+// Backup takes a backup of the catalog and passes its bytes to the "send" function. If omitKeys is
+// set, the backup excludes the cluster's keys.
 func (b *Backups) Backup(ctx context.Context, omitKeys bool, send func([]byte) error) error {
 	p, err := b.Session()
 	if err != nil {

@@ -29,7 +29,8 @@ import (
 
 // Backups takes backups of the catalog, periodically and on request. All fields are required.
 type Backups struct {
-	// Session returns the session of the running server, or an error if it is not running.
+	// Session returns the local server's state and etcd clients, or an error if that server is not
+	// running.
 	Session func() (*etcd.Session, error)
 	// Identity returns the current contents of server.json.
 	Identity func() identity.Server
@@ -45,29 +46,30 @@ type Backups struct {
 	Log *slog.Logger
 }
 
-// This file takes the automatic catalog backups that every server, voter or not, keeps for `argon
-// cluster recover`.
+// This file takes automatic backups of the catalog. Every server keeps such backups for `argon
+// cluster recover`, even if it is not a voter.
 
 const (
 	backupInterval = time.Hour
 	// backupJitter staggers the servers' backups, so that they do not all run at once.
 	backupJitter = 5 * time.Minute
-	// minBackupInterval is the minimum time between two backups. It is also the delay between a
-	// change to the cluster's set of servers and the backup that the change triggers.
+	// minBackupInterval is the minimum time between two backups. When a change to the cluster's
+	// servers triggers a backup, that backup is also delayed by this long.
 	minBackupInterval = 10 * time.Second
-	// backupDelayPerServer scales minBackupInterval with the cluster's size. Large clusters need a
-	// longer interval because some server's record is always changing, and each backup is hundreds
-	// of MiB.
+	// backupDelayPerServer, multiplied by the number of servers, replaces minBackupInterval if the
+	// product is larger. A large cluster needs a longer interval, because its server records change
+	// constantly and each backup is hundreds of MiB.
 	backupDelayPerServer = 100 * time.Millisecond
-	// The retention policy keeps the newest keptHourly backups, and the newest backup of each of
-	// the last keptDaily days that have one. Their total size is limited to keptBytes, but at least
-	// two are kept.
+	// These constants define the retention policy for catalog backups. The newest keptHourly
+	// backups are kept. One backup per day is also kept, for the last keptDaily days on which a
+	// backup was taken: the newest of that day. The total size is limited to keptBytes, but at
+	// least two backups are kept.
 	keptHourly, keptDaily = 24, 7
 	keptBytes             = 256 << 20
 	copyTimeout           = 2 * time.Minute
-	// partialBackupsPerHour is the combined backup rate of all servers that cache only their own
-	// part of the catalog. The rate is limited because each backup covers the whole catalog, and
-	// there may be thousands of such servers.
+	// partialBackupsPerHour is the total number of backups per hour, summed over all servers that
+	// have only a partial view of the catalog. The rate is limited because each backup covers the
+	// whole catalog, and there may be thousands of such servers.
 	partialBackupsPerHour = 50
 	copySuffix            = ".catalog"
 )
@@ -110,7 +112,8 @@ func copyInterval(st *catalog.State) time.Duration {
 }
 
 // waitForServerChange waits until the set of servers has changed since the last backup, or until
-// the timeout. The copied argument is the result of serversFingerprint at that backup.
+// the timeout. The "copied" argument is the value that serversFingerprint returned at the time of
+// that backup.
 func waitForServerChange(ctx context.Context, view *catalog.View, copied string, timeout time.Duration) {
 	t := time.NewTimer(timeout)
 	defer t.Stop()
@@ -131,8 +134,8 @@ func waitForServerChange(ctx context.Context, view *catalog.View, copied string,
 	}
 }
 
-// serversFingerprint summarizes the cluster's servers and their certificates. It returns a constant
-// if st holds only part of the catalog.
+// serversFingerprint returns a string that changes whenever the cluster's servers or their
+// certificates change. If st holds only part of the catalog, the string never changes.
 func serversFingerprint(st *catalog.State) string {
 	if st.ScopeServerID != "" {
 		return st.ScopeServerID

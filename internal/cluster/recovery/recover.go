@@ -30,15 +30,17 @@ import (
 type RecoverOptions struct {
 	// Dir is the data directory of a stopped server. The caller must hold its lock.
 	Dir string
-	// File is the backup to restore. If it is empty, the newest records in Dir are used.
+	// File is the path of the catalog backup to restore. If it is empty, the newest copy of the
+	// catalog in Dir is used.
 	File string
 	// ServerName, Address and Ports apply if Dir does not belong to a server yet.
 	ServerName, Address string
 	Ports               identity.Ports
 	Version             string
 	// VotersGone is the caller's assertion that all former voters are permanently gone. It is
-	// required if the recovered records lack the old CA key. Without that key, the recovered
-	// cluster cannot prove to a returning voter that the old cluster has been replaced.
+	// required if the catalog being restored does not contain the old CA's key. Without that key,
+	// the recovered cluster cannot prove to a returning voter that the old cluster has been
+	// replaced.
 	VotersGone bool
 	// Now is the wall clock. It defaults to time.Now.
 	Now func() time.Time
@@ -53,12 +55,12 @@ type Recovery struct {
 	id  *identity.Server
 	raw string
 
-	// Source describes where the records come from. State holds the records, and LastEvent is the
-	// time of their newest event.
+	// Source describes the backup or etcd data from which the catalog is recovered. State holds
+	// that catalog's records. LastEvent is the time of the newest event in that catalog.
 	Source    string
 	State     *catalog.State
 	LastEvent time.Time
-	// Skipped holds the errors of sources that could not be used.
+	// Skipped holds one error for each backup or other copy of the catalog that could not be used.
 	Skipped []error
 }
 
@@ -98,8 +100,8 @@ func (r *Recovery) Close() error {
 	return nil
 }
 
-// read loads the backup file if one is given, and otherwise the newest usable records in the
-// directory.
+// read loads the catalog from the backup file, if one was given. Otherwise it loads the newest
+// usable copy of the catalog in the data directory.
 func (r *Recovery) read(ctx context.Context) error {
 	if r.opts.File != "" {
 		raw := filepath.Join(r.work, "backup")
@@ -167,7 +169,7 @@ func (r *Recovery) readLocalEtcd(ctx context.Context) error {
 
 func (r *Recovery) peer() string { return identity.URL(r.id.Address, r.id.Ports.Peer) }
 
-// useSnapshot selects a snapshot as the source of the recovery.
+// useSnapshot selects an etcd snapshot as the data from which the catalog is recovered.
 func (r *Recovery) useSnapshot(raw, source string) error {
 	st, last, err := catalog.ReadFile(raw)
 	if err != nil {
@@ -254,8 +256,8 @@ func (r *Recovery) checkConflicts(s *argonv1.Server) error {
 	return nil
 }
 
-// nextIncarnation creates the cluster record and the CA of the recovered cluster, and signs a
-// certificate for the new CA with the previous CA's key.
+// nextIncarnation creates the cluster record and a new CA for the recovered cluster. It also uses
+// the previous CA's key to sign a certificate for the new CA.
 func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.CA, error) {
 	former, err := r.formerCA()
 	if errors.Is(err, catalog.ErrNotFound) && r.opts.VotersGone {
@@ -290,7 +292,7 @@ func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.
 	return c, ca, staged.SaveSuccessions(c)
 }
 
-// formerCA returns the CA in the recovered records.
+// formerCA returns the cluster's previous CA, as stored in the catalog that is being recovered.
 func (r *Recovery) formerCA() (*pki.CA, error) {
 	return pki.FindCA(r.State.Cluster.GetCaCertificatePem(), func(name string) ([]byte, error) { return catalog.ReadSecret(r.raw, name) })
 }
@@ -306,7 +308,8 @@ func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *a
 		return err
 	}
 	defer func() { err = errors.Join(err, e.Close()) }()
-	// Alarms of the former members would block all writes.
+	// Clear all etcd alarms, because an alarm that a former etcd member raised would block all
+	// writes.
 	if _, err := e.Client.AlarmDisarm(ctx, &clientv3.AlarmMember{}); err != nil {
 		return fmt.Errorf("disarm etcd alarms of former members: %w", err)
 	}

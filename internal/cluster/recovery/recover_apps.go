@@ -28,8 +28,9 @@ func (r *Recovery) localAppData() (data string, err error) {
 	return r.dir.AppData(id), nil
 }
 
-// restoreAppEtcd stages a copy of the local app etcd data, with this server as the only member. If
-// there is no such data, the app etcd is bootstrapped again on its next use.
+// restoreAppEtcd copies this server's app etcd data to the staging directory, and makes this server
+// the only member in the copy. If the server has no such data, the app etcd is bootstrapped again
+// on its next use.
 func (r *Recovery) restoreAppEtcd(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, own *argonv1.Server) error {
 	c.AppEtcd = nil
 	from, err := r.localAppData()

@@ -13,16 +13,17 @@ import (
 )
 
 const (
-	// maxGeneration is the generation at which a recovery stops raising a volume's generation, so
-	// that a forged value cannot cause an overflow.
+	// maxGeneration is the limit up to which a disaster recovery raises a volume's generation. The
+	// limit prevents a forged generation from causing an overflow.
 	maxGeneration = 1 << 63
 	// volumesPerTxn is the number of volume records that a recovery writes in one transaction.
 	volumesPerTxn = 100
 )
 
-// restoredGeneration returns a generation above every generation that a volume has used since its
-// record was saved. The result is at least the current time in microseconds, so it also exceeds the
-// generations used after earlier restores of the same backup (docs/decisions/0072).
+// restoredGeneration returns the generation to give a volume that is restored from a catalog
+// backup. The result is higher than any generation that the volume has used since the backup. It is
+// also at least the current time in microseconds, so that it exceeds the generations used after
+// earlier restores of the same backup (docs/decisions/0072).
 func restoredGeneration(saved uint64, now time.Time) uint64 {
 	if saved >= maxGeneration {
 		return saved
@@ -30,11 +31,13 @@ func restoredGeneration(saved uint64, now time.Time) uint64 {
 	return max(saved+record.RestoreGap, uint64(max(now.UnixMicro(), 0)))
 }
 
-// markUnclean clears the flag in a restored volume record that says that all replicas are
-// identical, because a replica may have missed writes since the backup. The next attachment then
-// picks one replica as the source, and resyncs the others from the saved equal-before generation.
-// If the flag stayed set, the attachment would raise that generation above the stamps of all
-// replicas, and their differences would never be repaired.
+// markUnclean clears the Clean flag of a restored volume record. The flag says that all replicas
+// are identical, but a replica may have missed writes since the backup.
+//
+// With the flag cleared, the next attachment picks one replica as the source and resyncs the
+// others. It copies the data written since the equal-before generation in the backup. With the flag
+// set, the attachment would raise the equal-before generation above all stamps, and differences
+// between the replicas would never be repaired.
 func markUnclean(v *argonv1.Volume) {
 	if len(v.GetReplicas()) < 2 || !record.AnyInSync(v) {
 		return
@@ -45,10 +48,12 @@ func markUnclean(v *argonv1.Volume) {
 	}
 }
 
-// advanceGenerations raises the generation of every volume in the restored catalog, and applies
-// markUnclean. The regions of a replica may be stamped with a newer generation than the backup has,
-// even in the same epoch. A write with an older generation would leave such a stamp unchanged, so
-// the region's outdated checksum would still be trusted.
+// advanceGenerations raises the generation of every volume in the restored catalog, and calls
+// markUnclean on each volume.
+//
+// A replica may have regions whose stamp is newer than the generation in the backup, even within
+// the same epoch. A write with an older generation would not update such a stamp. The region's old
+// checksum would then still be trusted, although the data has changed.
 func (r *Recovery) advanceGenerations(ctx context.Context, store *catalog.Store) error {
 	now := r.opts.Now()
 	for batch := range slices.Chunk(byName(&r.State.Volumes), volumesPerTxn) {

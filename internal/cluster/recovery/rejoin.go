@@ -16,13 +16,14 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// This file rejoins a server to a cluster that was recovered without it and therefore has a new CA.
-// The server keeps its ID and its replicas.
+// This file lets a server rejoin its cluster after a disaster recovery that did not include the
+// server. The recovered cluster has a new CA. The server keeps its ID and its replicas.
 
-// Rejoin adds the stopped server in dir to its cluster again, after the cluster was recovered
-// without it. It trusts the member at address only if that member presents the CA pinned by the
-// token. The result kept is the directory to which the previous identity was moved. If Rejoin fails
-// before the server is admitted, nothing is changed.
+// Rejoin adds a stopped server back to its cluster, after a disaster recovery that did not include
+// the server. dir is the server's data directory. Rejoin trusts the peer at address only if that
+// peer presents the CA pinned by the token. The result "kept" is the directory to which the
+// server's previous identity files were moved. If Rejoin fails before the server is admitted,
+// nothing is changed.
 func Rejoin(ctx context.Context, dir, address, tokenText, version string, now time.Time) (server *argonv1.Server, kept string, err error) {
 	d := identity.Dir(dir)
 	if err := d.ResumeStaged(); err != nil {

@@ -33,8 +33,8 @@ const (
 // Rotation describes the progress of a key rotation.
 type Rotation struct {
 	Step Step
-	// Pending lists the servers that do not have the next key yet. It excludes confined servers,
-	// which never receive the key.
+	// Pending lists the servers that do not have the new encryption key yet. It excludes confined
+	// servers, which never receive the key.
 	Pending []*argonv1.Server
 	// Old lists the secrets that are still encrypted with the former key.
 	Old []*argonv1.Secret
@@ -70,17 +70,19 @@ func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets i
 }
 
 // Begin starts a rotation to the key with the given ID, unless a rotation is already in progress.
-// The lost argument is either empty or the ID of the current rotation's new key, if no server has
-// that key any more. Begin then replaces the lost key, which is safe because nothing has been
-// encrypted with it yet.
+//
+// The "lost" argument is normally empty. If no server has the new key of the current rotation any
+// more, pass that key's ID. Begin then replaces the lost key, which is safe because nothing has
+// been encrypted with it yet.
 func Begin(c *argonv1.Cluster, id, lost string) {
 	if c.GetFormerSecretKeyId() == "" && c.GetNextSecretKeyId() == lost {
 		c.NextSecretKeyId = id
 	}
 }
 
-// SwitchTo starts using the key with ID next for new secret values, provided that the rotation in
-// progress is still to that key. ca is the CA for apps, encrypted with that key.
+// SwitchTo starts encrypting new secret values with the key whose ID is "next". It does nothing
+// unless that key is still the target of the current rotation. ca is the CA for apps, encrypted
+// with that key.
 func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 	if next != "" && c.GetNextSecretKeyId() == next {
 		c.FormerSecretKeyId, c.SecretKeyId, c.NextSecretKeyId = c.GetSecretKeyId(), next, ""
@@ -88,8 +90,9 @@ func SwitchTo(c *argonv1.Cluster, next string, ca *argonv1.SecretValue) {
 	}
 }
 
-// maxRetiredKeys limits the list of retired keys that servers must delete. A server that was
-// offline for more rotations than this never deletes the keys that have dropped off the list.
+// maxRetiredKeys limits the length of the list of retired keys, which tells servers which keys to
+// delete. If a server is offline for more rotations than this, it never deletes the keys that have
+// dropped off the list.
 const maxRetiredKeys = 16
 
 // Finish completes the rotation by marking the previous key for deletion. It does nothing unless
@@ -102,8 +105,8 @@ func Finish(c *argonv1.Cluster, former string) {
 	c.FormerSecretKeyId, c.ForgottenSecretKeyIds = "", all[max(0, len(all)-maxRetiredKeys):]
 }
 
-// Needed returns the IDs of the keys that a server must have, and of the retired keys that it must
-// delete.
+// Needed returns two lists of key IDs: the keys that a server must have, and the retired keys that
+// it must delete.
 func Needed(c *argonv1.Cluster) (needed, forgotten []string) {
 	for _, id := range []string{c.GetSecretKeyId(), c.GetNextSecretKeyId(), c.GetFormerSecretKeyId()} {
 		if id != "" {

@@ -26,8 +26,8 @@ type rotationSim struct {
 	secrets    map[string]*argonv1.Secret
 	keys       map[string]*Keys
 	plaintexts map[string]string
-	// seen is the history of the cluster record. A server may observe any version that is not older
-	// than the last one it saw.
+	// seen holds every version of the cluster record. A simulated server may read a stale version,
+	// but never one older than the last version that it read.
 	seen []*argonv1.Cluster
 	at   map[string]int
 }
@@ -118,7 +118,8 @@ func (r *rotationSim) fetchKey(_ context.Context, key string) ([]byte, error) {
 	return nil, ErrNoKey
 }
 
-// check decrypts all secrets on a server that has no keys yet.
+// check verifies that every secret can be decrypted by a server that starts with no keys and has to
+// fetch them.
 func (r *rotationSim) check() {
 	reader := &Keys{Dir: filepath.Join(r.dir, "reader"), Fetch: r.fetchKey}
 	defer os.RemoveAll(reader.Dir)
@@ -129,8 +130,8 @@ func (r *rotationSim) check() {
 	}
 }
 
-// TestRotation checks that every secret stays readable and that only one key remains at the end,
-// regardless of crashes between steps and of how late servers observe each step.
+// TestRotation checks that every secret stays readable during a key rotation, and that only one key
+// remains at the end. Both must hold even if servers crash between steps or learn of a step late.
 func TestRotation(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		r := &rotationSim{

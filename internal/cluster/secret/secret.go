@@ -1,10 +1,10 @@
 // Package secret encrypts and decrypts the secrets stored in the catalog, and manages the
-// encryption keys in a server's data directory. Authorization to set a secret belongs in package
-// rpc, and the decision of who receives one belongs in package daemon.
+// encryption keys in a server's data directory. Package rpc decides who may set a secret, and
+// package daemon decides who receives one.
 //
-// Every server that may vote has the current encryption key. The catalog stores only the key's ID,
-// so a copy of the catalog reveals no secrets. A value encrypted with an earlier key stays readable
-// as long as some server has that key.
+// Every server with the vote role has the current encryption key. The catalog stores only the key's
+// ID, so a copy of the catalog reveals no secrets. A value that was encrypted with an earlier key
+// stays readable as long as some server has that key.
 package secret
 
 import (
@@ -39,7 +39,7 @@ const keySize = 32
 type Keys struct {
 	// Dir is the directory that contains the key files.
 	Dir string
-	// Fetch requests a key that is missing locally from the other servers.
+	// Fetch asks the other servers for a key that this server does not have.
 	Fetch func(ctx context.Context, id string) ([]byte, error)
 }
 
@@ -191,7 +191,8 @@ func (k *Keys) Unseal(v *argonv1.SecretValue, as string) ([]byte, error) {
 	return value, nil
 }
 
-// Reseal re-encrypts with keyID all values of s that are encrypted with the former key.
+// Reseal re-encrypts the values of secret s with the key keyID. It affects only the values that are
+// encrypted with the key whose ID is "former".
 func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *argonv1.Secret) error {
 	aead, err := k.cipher(ctx, keyID)
 	if err != nil {

@@ -70,7 +70,8 @@ func read(t *testing.T, text string) *Document {
 	return list[0]
 }
 
-// Only the fields in a document are compared, and merging the document removes all differences.
+// The comparison with a resource covers only the fields that the YAML document sets. After the
+// document is merged into the resource, no differences remain.
 func TestCompare(t *testing.T) {
 	have := &argonv1.CreateAppRequest{
 		Name: "web", Labels: map[string]string{"role": "web"},

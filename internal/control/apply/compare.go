@@ -23,8 +23,8 @@ import (
 
 // Change is a field whose current value differs from the document.
 type Change struct {
-	// Field is the field's JSON path. Mask is its field mask path, which names the whole list for a
-	// field inside a list.
+	// Field is the JSON path of the changed field. Mask is the field's path in a field mask. For a
+	// field inside a list, Mask names the whole list.
 	Field, Mask string
 	// Path is the field's path in the schema, without list indices.
 	Path     string
@@ -33,8 +33,9 @@ type Change struct {
 
 func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.From, c.To) }
 
-// Changes returns the fields in which a resource differs from the document. The have argument
-// describes the resource's current state as a create request. Redacted fields are not compared.
+// Changes returns the fields in which a resource differs from the document. The "have" argument
+// describes the resource's current state, in the form of a create request. Redacted fields are not
+// compared.
 func (d *Document) Changes(have proto.Message) []Change {
 	var list []Change
 	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), fieldPath{}, func(c Change) { list = append(list, c) })
@@ -44,7 +45,8 @@ func (d *Document) Changes(have proto.Message) []Change {
 // fieldPath is the location of a field.
 type fieldPath struct {
 	field, mask, path string
-	// inList is set inside a list, where the mask names the whole list rather than an element.
+	// inList is set if the field is inside a list. The field mask then names the whole list rather
+	// than an element.
 	inList bool
 }
 
@@ -180,9 +182,9 @@ func merge(present map[string]any, want, have protoreflect.Message) {
 	}
 }
 
-// mergeList replaces the elements of the current list (have) with those of the document's list
-// (want). If a current element, at any position, has the same key fields as a new element, the new
-// element keeps the current values of the fields that the document omits.
+// mergeList replaces the resource's current list, "have", with the document's list, "want". A new
+// element matches a current element if their key fields are equal, regardless of position. A new
+// element inherits from its match any fields that the document omits.
 func mergeList(present []any, want, have protoreflect.List) {
 	var existing []protoreflect.Message
 	for i := range have.Len() {

@@ -2,9 +2,10 @@
 // cluster, and plans and executes the creations, updates and removals in dependency order. It also
 // exports resources as documents.
 //
-// A document is the create request of a resource with a "kind" field. Fields that it omits keep
-// their current values. Every change goes through an operation in control/ops, which validates it.
-// Reading files, importing images and showing progress belong to the client.
+// A document consists of a resource's create request plus a "kind" field. Fields that the document
+// omits keep their current values. Every change goes through an operation in control/ops, which
+// validates the change. The client is responsible for reading files, importing images and showing
+// progress.
 package apply
 
 import (
@@ -45,7 +46,8 @@ type Document struct {
 // Sizes parses a human-readable size into bytes.
 type Sizes func(string) (uint64, error)
 
-// separator matches the start of a document, whose content may follow on the same line.
+// separator matches the "---" that starts a YAML document. The document's content may follow on the
+// same line.
 var separator = regexp.MustCompile(`(?m)^---(?:[ \t]+|\r?$)`)
 
 // Read parses the documents of a file. The error lists every invalid document.
@@ -131,8 +133,9 @@ func Sort(list []*Document) (err error) {
 	return err
 }
 
-// rank orders documents by kind. An app that joins a messaging group is ordered after the other
-// apps, because the app that owns the group must allow it first.
+// rank returns a document's position in the creation order, which depends on its kind. An app that
+// joins a messaging group comes after the other apps, because the app that owns the group must
+// first allow it to join.
 func (d *Document) rank() int {
 	rank := 2 * slices.Index(Kinds, d.Kind)
 	if g, ok := d.Request.(*argonv1.CreateAppRequest); ok {

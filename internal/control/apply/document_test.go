@@ -9,8 +9,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Read must never skip a document silently, because pruning would then remove the document's
-// resource.
+// Read must never silently skip a YAML document. Pruning removes resources that have no document,
+// so it would remove the skipped document's resource.
 func TestReadSkipsNoDocument(t *testing.T) {
 	const a, b = "{kind: volume, name: a}", "{kind: volume, name: b}"
 	for _, text := range []string{
@@ -34,8 +34,8 @@ func TestReadSkipsNoDocument(t *testing.T) {
 	}
 }
 
-// Pruning refuses an empty file, because it would otherwise remove all resources that the file used
-// to define.
+// Pruning must reject an empty manifest file. Otherwise it would remove every resource that the
+// file previously defined.
 func TestPruneRefusesEmptyFile(t *testing.T) {
 	for _, content := range []string{"", "# nothing\n---\n"} {
 		_, err := Service{}.Prune(t.Context(), &argonv1.PruneRequest{

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// The cluster fills in defaults and normalises values. This file describes how, so that a second
-// apply of the same document finds no difference.
+// The cluster fills in defaults and normalises values when it stores a resource. This file mirrors
+// those rules, so that applying the same document again finds no difference.
 
 // same reports whether the stored value (have) equals the document's value (want) after the
 // cluster's defaults and normalisation are applied.
@@ -80,8 +80,8 @@ func emptyMeansAbsent(m protoreflect.Message) bool {
 	return proto.Size(m.Interface()) == 0 && slices.Contains([]protoreflect.Name{"Limits", "Model", "Storage"}, m.Descriptor().Name())
 }
 
-// listKeys returns the fields that identify an element in a list of messages. If there are none, as
-// for a port, the element is compared and replaced as a whole.
+// listKeys returns the fields that identify an element in a list of messages. Some element types,
+// such as ports, have no identifying fields. Such an element is compared and replaced as a whole.
 func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 	switch element.Name() {
 	case "AppVolume":
@@ -98,9 +98,9 @@ func listKeys(element protoreflect.MessageDescriptor) []protoreflect.Name {
 // the output of `show -o yaml` includes them, but they are not compared.
 var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1.Container.mounts"}
 
-// omitClusterFields removes entries from the present map, which holds the fields that a document
-// sets. It removes each field whose value is chosen by the cluster. prefix is the path of m in the
-// request.
+// omitClusterFields excludes from comparison the fields whose values the cluster chooses. It
+// deletes them from the "present" map, which holds the fields that a document sets. prefix is the
+// path of m within the request.
 func omitClusterFields(kind string, present map[string]any, m protoreflect.Message, prefix string) {
 	for name, inside := range present {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))

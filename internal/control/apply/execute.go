@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file executes a step by calling operations.
+// This file executes one step of an apply plan, by calling the API operations that create or update
+// the resource.
 
 func writeNetwork(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
 	as := s.desired.(*argonv1.CreateNetworkRequest)
@@ -103,7 +104,8 @@ func namesMachines(s Step) bool {
 	return slices.ContainsFunc(References(s.desired), func(r Reference) bool { return r.Kind == catalog.KindMachine })
 }
 
-// protection returns the new deletion protection, or nil if the step does not change it.
+// protection returns the resource's new deletion protection setting, or nil if the step does not
+// change that setting.
 func (s Step) protection() *bool {
 	as, ok := s.desired.(interface{ GetDeletionProtection() bool })
 	if !ok || !slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "deletion_protection" }) {
@@ -130,7 +132,8 @@ func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMac
 	if err != nil {
 		return err
 	}
-	// Set only the document's labels: the labels that a clone inherited must stay marked as inherited.
+	// Set only the labels that the document lists. Labels that a cloned machine inherited from its
+	// source must stay marked as inherited.
 	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: labelsOf(s.Request), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision}
 	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // Ports are handled below.
 	had, want := now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts()

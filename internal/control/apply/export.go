@@ -66,15 +66,16 @@ func (c Service) WatchResources(ctx context.Context, req *argonv1.WatchResources
 	}, stream.Send)
 }
 
-// listEntry is a resource that has not been exported yet.
+// listEntry identifies a resource in a listing, before the resource has been converted to a YAML
+// document.
 type listEntry struct {
 	kind   kind
 	name   string
 	labels map[string]string
 }
 
-// listEntries is a source for [ops.Page]. It yields all resources, ordered by kind in dependency
-// order and then by name.
+// listEntries yields all resources, for pagination by [ops.Page]. They are ordered by kind, in
+// dependency order, and then by name.
 func (p *State) listEntries(string) iter.Seq2[string, listEntry] {
 	return func(yield func(string, listEntry) bool) {
 		for i, k := range kinds {
@@ -128,8 +129,9 @@ func (p *State) imageName(v *argonv1.Volume) string {
 	return p.names[resource(catalog.KindImage, v.GetImageId())]
 }
 
-// exportMachine rewrites a machine's request so that the volumes that were created with the machine
-// are described as in the original create request, rather than listed as existing volumes.
+// exportMachine adjusts a machine's create request for export. Some volumes were created together
+// with the machine. exportMachine removes them from the list of existing volumes, and describes
+// them as the original create request did.
 func (p *State) exportMachine(request proto.Message) {
 	out := request.(*argonv1.CreateMachineRequest)
 	disk, image := p.bootDisk(out.GetName())
@@ -146,8 +148,8 @@ func (p *State) exportMachine(request proto.Message) {
 	}
 }
 
-// bootDisk returns the disk that was created with a machine and the name of its image. It returns
-// nil if there is no such disk or the image no longer exists.
+// bootDisk returns the disk that was created together with a machine, and the name of that disk's
+// image. It returns nil if there is no such disk or the image no longer exists.
 func (p *State) bootDisk(machine string) (disk *argonv1.Volume, image string) {
 	m, _ := p.resources[resource(catalog.KindMachine, machine)].(*argonv1.CreateMachineRequest)
 	disks := m.GetSpec().GetVolumeIds()
@@ -170,8 +172,8 @@ func (p *State) partOfMachine(volume string) bool {
 	return owner != "" && (p.auxiliary[volume] || disk == p.volumes[volume])
 }
 
-// exported reports whether a field belongs in an exported document. Credentials do not, and neither
-// do the fields that only the cluster sets.
+// exported reports whether a field belongs in an exported document. It returns false for
+// credentials and for fields that only the cluster sets.
 func exported(f protoreflect.FieldDescriptor) bool {
 	options, _ := f.Options().(*descriptorpb.FieldOptions)
 	return !options.GetDebugRedact() && !slices.Contains(outputOnly, f.FullName()) && f.FullName() != "argon.v1.MachineSpec.cloud_init"

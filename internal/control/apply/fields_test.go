@@ -8,7 +8,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// The field paths are strings, so the compiler does not notice when a field is renamed.
+// Every field path in this package must name a real field. The paths are strings, so the compiler
+// does not notice when a field is renamed.
 func TestFieldPathsExist(t *testing.T) {
 	for _, k := range kinds {
 		for _, path := range slices.Concat(k.changeable, k.createOnly, k.defaulted) {

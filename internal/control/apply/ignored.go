@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// ignoredFields returns warnings about fields that are ignored because they apply only at creation
-// (see createOnly) and the document's object already exists. It must be called after plan, which
-// resolves the documents' references.
+// ignoredFields returns warnings about document fields that will have no effect. These are fields
+// that apply only at creation (see createOnly), in documents whose object already exists.
+// ignoredFields must be called after State.plan, which resolves the documents' references.
 func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	for _, d := range documents {
 		var fields creationFields
@@ -80,7 +80,8 @@ func (p *State) machineCreationFields(have, want *argonv1.CreateMachineRequest) 
 	return f
 }
 
-// otherImage reports whether image is set, and is not the image that v was created from.
+// otherImage reports whether the given image name is non-empty and differs from the image that
+// volume v was created from.
 func (p *State) otherImage(v *argonv1.Volume, image string) bool {
 	return image != "" && (v.GetImageId() == "" || image != p.names[resource(catalog.KindImage, v.GetImageId())])
 }

@@ -11,9 +11,9 @@ import (
 )
 
 // kind describes how one kind of resource is parsed, planned, applied, exported, watched and
-// pruned. The catalog has its own descriptor for each kind, which covers storage and replication.
-// The two descriptors are separate because this one calls API operations, which the catalog must
-// not import.
+// pruned. Package catalog has a separate descriptor for each kind, which covers storage and
+// replication. The two cannot be merged, because this type calls API operations and package catalog
+// must not import those.
 type kind struct {
 	// record is the kind's name in the catalog.
 	record string
@@ -21,7 +21,8 @@ type kind struct {
 	alias string
 	// request is an empty create request, which is the schema of the documents.
 	request proto.Message
-	// changeable lists the fields, with their subfields, that can change after creation.
+	// changeable lists the fields that can be changed after creation. Each entry also covers the
+	// field's subfields.
 	changeable []string
 	// createOnly lists the fields that are used only at creation.
 	createOnly []string
@@ -32,7 +33,8 @@ type kind struct {
 	read func(*State, context.Context, Service) error
 	// write creates or updates a resource. It adds warnings to the report.
 	write func(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error
-	// export adjusts a copy of a resource's request so that it can recreate the resource. It may be nil.
+	// export adjusts a copy of a resource's create request, so that applying the request would
+	// recreate the resource. The field may be nil.
 	export func(*State, proto.Message)
 	// remove deletes a resource. It is nil for kinds without labels, which are never pruned.
 	remove func(context.Context, Service, *argonv1.PruneRequest) error
@@ -41,7 +43,8 @@ type kind struct {
 // name returns the kind's name in documents.
 func (k kind) name() string { return cmp.Or(k.alias, k.record) }
 
-// kindFirewall is the name of catalog.KindFirewallRule in documents, and the name of its command.
+// kindFirewall is the name that YAML documents use for catalog.KindFirewallRule. The CLI command
+// for firewall rules has the same name.
 const kindFirewall = "firewall"
 
 // referencedKinds are the kinds that documents can refer to but not define.

@@ -8,7 +8,8 @@ import (
 )
 
 func TestEveryCatalogKindIsDescribed(t *testing.T) {
-	// A checkpoint is captured data, not configuration, and no document refers to one.
+	// Checkpoints are exempt from needing a descriptor. A checkpoint is captured data rather than
+	// configuration, and no document refers to one.
 	described := []string{catalog.KindCheckpoint}
 	for _, k := range slices.Concat(kinds, referencedKinds) {
 		described = append(described, k.record)

@@ -11,7 +11,8 @@ func parseText(text string) ([]*Document, error) {
 	return Parse([]*argonv1.ManifestFile{{Name: "f.yaml", Content: []byte(text)}}, false)
 }
 
-// A server parses manifests, so aliases must not turn a small file into a large allocation.
+// YAML aliases must not let a small manifest cause a large allocation, because manifests are parsed
+// on a server.
 func TestAliasExpansionIsLimited(t *testing.T) {
 	const head = "kind: app\nname: a\nspec:\n  template:\n    container:\n      arguments: "
 	long := strings.Repeat("A", 4000)

@@ -10,9 +10,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// alignMachine rewrites the description of an existing machine (have) so that it can be compared
-// field by field with the request from the machine's document (want). It returns the volume resizes
-// that the document asks for.
+// alignMachine prepares an existing machine for a field-by-field comparison with its document. The
+// "have" argument describes the existing machine and is modified in place. The "want" argument is
+// the request from the document. alignMachine returns the volume resizes that the document
+// requires.
 func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
 	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
 	// volume beyond it.
@@ -45,7 +46,8 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 	return resizes
 }
 
-// replicasOf returns the replica count of a volume, or 0 if the document does not specify one.
+// replicasOf returns a volume's current replica count, for comparison with the count that the
+// document requests. It returns 0 if the document requests no particular count.
 func (p *State) replicasOf(volume string, desired uint32) uint32 {
 	if desired == 0 {
 		return 0

@@ -26,7 +26,7 @@ type Step struct {
 	// desired is the create request that describes the resource's desired state.
 	desired  proto.Message
 	revision int64
-	// resizes grow the volumes of a machine.
+	// resizes holds the requests that grow a machine's volumes.
 	resizes []*argonv1.ResizeVolumeRequest
 	// volumesBefore are an app's volumes before the change.
 	volumesBefore []*argonv1.AppVolume
@@ -50,8 +50,8 @@ func under(field string, fields []string) bool {
 // Plan returns the necessary steps in execution order. The error lists every problem.
 func (p *State) Plan(desired []*Document) ([]Step, error) { return p.plan(desired, desired) }
 
-// plan is like Plan, but returns steps only for the selected documents. Those documents may refer
-// to any document in the full list, desired.
+// plan is like Plan, but returns steps only for the documents in "selected". Those documents may
+// refer to any document in "desired", which is the full list.
 func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	for _, d := range selected {
 		err = errors.Join(err, p.checkReferences(d, desired))
@@ -103,8 +103,8 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	return steps, err
 }
 
-// startsWithoutInstances reports whether a document asks for zero instances, which CreateApp would
-// replace with the default of one.
+// startsWithoutInstances reports whether an app's document explicitly asks for zero instances. This
+// needs special handling because CreateApp replaces zero with the default of one.
 func startsWithoutInstances(d *Document, s *argonv1.AppSpec) bool {
 	if s.GetInstances() > 0 || s.GetEverywhere() || s.GetJob() != nil {
 		return false
@@ -127,8 +127,8 @@ var instanceSuffix = regexp.MustCompile(`-[0-9]+$`)
 // isFile reports whether an image reference is a local file path.
 func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings.HasPrefix(image, "/") }
 
-// checkReferences returns an error for each reference in a document that neither the cluster nor
-// another document satisfies.
+// checkReferences returns an error for each resource that a document refers to, but that neither
+// exists in the cluster nor is defined by another document.
 func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 	for _, r := range References(d.Request) {
 		r.Name = fetch.Redact(r.Name)

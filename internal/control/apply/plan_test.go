@@ -84,7 +84,8 @@ func TestApplyPlans(t *testing.T) {
 	}
 }
 
-// A second apply must recognise an image whose stored source has no credentials.
+// The cluster stores an image's source URL without credentials. A second apply must still recognise
+// the image.
 func TestApplyFindsImageByRedactedURL(t *testing.T) {
 	p := &State{names: map[ops.Resource]string{resource("image", "https://xxxxx@host/a.img"): "a"}}
 	if got := p.nameOf(Reference{Kind: "image", Name: "https://u:secret@host/a.img"}); got != "a" {

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// Prune removes one resource. The cluster may have changed since the plan, so it checks against the
-// current state that the resource is still selected and unused.
+// Prune removes one resource. It first checks that the resource still matches the label selector
+// and is still unused, because the cluster may have changed since the removal was planned.
 func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1.PruneResponse, error) {
 	if len(req.GetSelector()) == 0 {
 		return nil, ops.Invalidf("pruning requires a label selector")
@@ -41,8 +41,9 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	return &argonv1.PruneResponse{}, nil
 }
 
-// planPrune returns the removals for a selector, dependents first, and a warning for each matching
-// resource that is kept. An empty selector removes nothing.
+// planPrune returns the resources to remove for a label selector. A resource is listed before those
+// that it depends on. planPrune also returns a warning for each resource that matches the selector
+// but is kept. An empty selector removes nothing.
 func (p *State) planPrune(desired []*Document, selector map[string]string) (removals []*argonv1.PruneStep, warnings []string, err error) {
 	if len(selector) == 0 {
 		return nil, nil, nil
@@ -74,8 +75,8 @@ type pruner struct {
 	selector map[string]string
 	// declared holds the resources that have a document.
 	declared map[ops.Resource]bool
-	// users lists everything that can depend on a resource: first the documents, then the existing
-	// resources.
+	// users lists everything that can depend on a resource and so prevent its removal. The YAML
+	// documents come first, followed by the existing resources.
 	users []user
 }
 
@@ -96,8 +97,9 @@ func newPruner(state *State, desired []*Document, selector map[string]string) pr
 	return p
 }
 
-// matches reports whether a resource exists, has the selector's labels and is in no document. A
-// volume that belongs to a machine never matches, because it is removed only with the machine.
+// matches reports whether a resource is a candidate for pruning. The resource must exist, must have
+// the selector's labels, and must not be defined by any document. A volume that belongs to a
+// machine never matches, because it is removed only together with the machine.
 func (p pruner) matches(key ops.Resource) bool {
 	meta := p.state.meta[key]
 	if meta == nil || p.declared[key] || key.Kind == catalog.KindVolume && p.state.ownerOf(key.Name) != "" {
@@ -106,8 +108,9 @@ func (p pruner) matches(key ops.Resource) bool {
 	return kindNamed(key.Kind).remove != nil && ops.HasLabels(meta.GetLabels(), p.selector)
 }
 
-// inheritedLabel returns the key of a selector label that a resource inherited when it was cloned,
-// or "" if there is none. Such a resource is not pruned, because nobody labeled it explicitly.
+// inheritedLabel checks whether a cloned resource matches the selector through a label that it
+// inherited from its source. It returns that label's key, or "" if there is no such label. Such a
+// resource is not pruned, because nobody labeled it explicitly.
 func (p pruner) inheritedLabel(key ops.Resource) string {
 	for _, label := range p.state.meta[key].GetInheritedLabels() {
 		if _, selected := p.selector[label]; selected {
@@ -117,7 +120,8 @@ func (p pruner) inheritedLabel(key ops.Resource) string {
 	return ""
 }
 
-// reasonToKeep returns the reason why a matching resource must not be pruned, or "".
+// reasonToKeep returns the reason why a resource must not be pruned even though it matches the
+// label selector, or "" if there is none.
 func (p pruner) reasonToKeep(key ops.Resource) string {
 	if label := p.inheritedLabel(key); label != "" {
 		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
@@ -128,9 +132,9 @@ func (p pruner) reasonToKeep(key ops.Resource) string {
 	return ""
 }
 
-// remainingUser returns a document or resource that depends on the resource identified by key and
-// is not itself being pruned. The visited map holds the resources that the search has reached,
-// because dependencies can form cycles.
+// remainingUser looks for a document or resource that depends on the resource identified by key. It
+// ignores dependents that are being pruned themselves. The "visited" map holds the resources that
+// the search has already reached, because dependencies can form cycles.
 func (p pruner) remainingUser(key ops.Resource, visited map[ops.Resource]bool) (_ ops.Resource, ok bool) {
 	visited[key] = true
 	removal := p.state.removal(key)
@@ -148,7 +152,8 @@ func (p pruner) remainingUser(key ops.Resource, visited map[ops.Resource]bool) (
 	return ops.Resource{}, false
 }
 
-// check fails if a removal would destroy a declared volume or a protected resource.
+// check returns an error if a removal would destroy a volume that a document defines, or a resource
+// that has deletion protection.
 func (p pruner) check(r *argonv1.PruneStep) error {
 	destroyed := []ops.Resource{keyOf(r.GetResource())}
 	for _, v := range r.GetVolumes() {
@@ -167,7 +172,8 @@ func (p pruner) check(r *argonv1.PruneStep) error {
 	return nil
 }
 
-// ownerOf returns the name of the machine whose removal destroys a volume, or "".
+// ownerOf returns the name of the machine that owns a volume, or "" if there is none. Removing that
+// machine also destroys the volume.
 func (p *State) ownerOf(volume string) string {
 	return p.names[resource(catalog.KindMachine, p.volumes[volume].GetOwnerMachineId())]
 }
@@ -185,7 +191,8 @@ type user struct {
 	key ops.Resource
 	// uses holds the resources that the document or resource refers to.
 	uses map[ops.Resource]bool
-	// mounts match the names of the volumes that the document or resource mounts.
+	// mounts holds patterns that match the names of the volumes that are mounted by this document
+	// or resource.
 	mounts []*regexp.Regexp
 }
 
@@ -214,7 +221,8 @@ func newUser(key ops.Resource, request proto.Message) user {
 	return u
 }
 
-// needs reports whether u depends on anything that a removal destroys.
+// needs reports whether the document or resource u depends on anything that removal r would
+// destroy.
 func (u user) needs(r *argonv1.PruneStep) bool {
 	usesVolume := func(name string) bool {
 		return u.uses[resource(catalog.KindVolume, name)] || slices.ContainsFunc(u.mounts, func(re *regexp.Regexp) bool { return re.MatchString(name) })

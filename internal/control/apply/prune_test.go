@@ -7,7 +7,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// A resource that is kept also keeps its dependencies. A cycle alone keeps nothing.
+// If a resource is not pruned, the resources that it depends on are not pruned either. Resources
+// that depend only on each other, in a cycle, are still pruned.
 func TestPruneFollowsDependencies(t *testing.T) {
 	shop := map[string]string{"stack": "shop"}
 	p := newState()

@@ -36,8 +36,8 @@ func References(m proto.Message) (list []Reference) {
 	return list
 }
 
-// Rename replaces each reference in a request with the result of the names function, for example to
-// turn IDs into names.
+// Rename replaces each resource reference in a request with the value that the "names" function
+// returns for it. For example, it can turn IDs into names.
 func Rename(m proto.Message, names func(Reference) string) {
 	walk(m.ProtoReflect(), "", func(r Reference, set func(string)) { set(names(r)) })
 }

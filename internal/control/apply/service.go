@@ -40,7 +40,7 @@ type Service struct {
 	audit AuditFunc
 }
 
-// NewService returns a Service that reports every change to audit.
+// NewService returns a Service that reports every change to the "audit" function.
 func NewService(p *ops.Parts, freezer *volumeops.Freezer, audit AuditFunc) Service {
 	return Service{
 		Parts:       p,
@@ -55,14 +55,15 @@ func NewService(p *ops.Parts, freezer *volumeops.Freezer, audit AuditFunc) Servi
 	}
 }
 
-// query calls a read-only operation. It copies the response, which shares memory with the catalog.
+// query calls a read-only API operation. It returns a copy of the response, because the original
+// shares memory with the catalog.
 func query[Req, Res proto.Message](ctx context.Context, op func(context.Context, Req) (Res, error), req Req) (Res, error) {
 	res, err := op(ctx, req)
 	return proto.CloneOf(res), err
 }
 
-// mutate calls an operation and audits it like a direct call. It copies the request, which the
-// operation may modify.
+// mutate calls an API operation and records the call in the audit log, as if a client had made it
+// directly. It passes a copy of the request, because the operation may modify its argument.
 func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(context.Context, Req) (Res, error), req Req) (Res, error) {
 	res, err := op(ctx, proto.CloneOf(req))
 	c.audit(ctx, strings.TrimSuffix(string(req.ProtoReflect().Descriptor().Name()), "Request"), req, err)
@@ -70,9 +71,11 @@ func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(cont
 }
 
 // Parse parses the files and returns their documents in dependency order. The error lists every
-// mistake. At least one document is required. If pruning is set, every file must contain a
-// document: a failed template or download usually leaves an empty file, and pruning would remove
-// every resource that the file defined.
+// mistake. At least one document is required.
+//
+// If the "pruning" argument is true, every file must contain a document. An empty file usually
+// results from a failed template or download, and pruning would remove every resource that the file
+// previously defined.
 func Parse(files []*argonv1.ManifestFile, pruning bool) (list []*Document, err error) {
 	var names []string
 	for _, f := range files {
@@ -147,8 +150,8 @@ func (p *State) describe(s Step) *argonv1.ApplyStep {
 	return out
 }
 
-// deferred reports whether a step must run after the other steps, because it may refer to machines
-// or app instances that they create.
+// deferred reports whether a step must run after the other steps. Such a step may refer to machines
+// or app instances that the other steps create.
 func (s Step) deferred() bool {
 	return s.Kind == catalog.KindFloatingIP || s.Kind == kindFirewall && namesMachines(s)
 }
@@ -218,9 +221,9 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream op
 	return nil
 }
 
-// approvedSteps plans again for the documents whose steps the client has approved. It copies the
-// revisions and images from the approved steps to the new ones. If no steps were approved, it plans
-// all documents.
+// approvedSteps recomputes the steps that the client has approved, from their documents. It copies
+// the revisions and images from the approved steps to the recomputed ones. If no steps were
+// approved, it computes steps for all documents.
 func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep) ([]Step, error) {
 	byKey := map[ops.Resource]*argonv1.ApplyStep{}
 	for _, a := range approved {

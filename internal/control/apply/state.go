@@ -24,7 +24,8 @@ func resource(kind, name string) ops.Resource { return ops.Resource{Kind: kind, 
 
 // State is a snapshot of the cluster's resources.
 type State struct {
-	// resources holds the create request that would recreate each resource in its current state.
+	// resources holds one create request for each resource. The request would recreate that
+	// resource in its current state.
 	resources map[ops.Resource]proto.Message
 	// meta holds the metadata of each resource's record.
 	meta map[ops.Resource]*argonv1.Meta
@@ -56,7 +57,7 @@ func (p *State) add(kind string, meta *argonv1.Meta, as proto.Message) {
 	p.refer(kind, meta, meta.GetName())
 }
 
-// refer registers a resource's ID and the given aliases.
+// refer records that documents may refer to a resource by its ID or by any of the given aliases.
 func (p *State) refer(kind string, meta *argonv1.Meta, words ...string) {
 	for _, word := range append(words, meta.GetId()) {
 		p.names[resource(kind, word)] = meta.GetName()

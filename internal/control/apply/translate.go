@@ -12,14 +12,15 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// This file converts human-readable values to those of the schema, and reports errors with the
-// field's path.
+// This file converts the human-readable values in a YAML document to the form that the protobuf
+// schema expects. Each error includes the path of the field.
 
 type translator struct{ sizes Sizes }
 
 const durationName = "google.protobuf.Duration"
 
-// message translates a message's fields, which may use their JSON or schema names.
+// message converts the fields of one message from their YAML form to the form that the protobuf
+// schema expects. A field may be given by its JSON name or by its protobuf name.
 func (t translator) message(fields map[string]any, d protoreflect.MessageDescriptor, path string) (map[string]any, error) {
 	present := map[string]any{}
 	for _, key := range slices.Sorted(maps.Keys(fields)) {
@@ -84,7 +85,8 @@ func (t translator) field(v any, f protoreflect.FieldDescriptor, path string) (a
 	return t.value(v, f, path)
 }
 
-// value translates a value that is neither a list nor a map.
+// value converts a YAML value that is neither a list nor a map to the form that the protobuf schema
+// expects.
 func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
 	text, isText := v.(string)
 	switch f.Kind() {
@@ -140,7 +142,8 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 	return json.Number(strconv.FormatUint(n, 10)), nil
 }
 
-// boolValue also accepts the spellings of YAML 1.1, which the decoder returns as strings.
+// boolValue converts a YAML value to a boolean. It also accepts the boolean spellings of YAML 1.1,
+// which the decoder returns as strings.
 func boolValue(v any, path string) (any, error) {
 	switch strings.ToLower(fmt.Sprint(v)) {
 	case "true", "yes", "y", "on":
@@ -151,7 +154,8 @@ func boolValue(v any, path string) (any, error) {
 	return nil, fmt.Errorf("%s: must be true or false", path)
 }
 
-// enumValue looks up an enum value by its full name or short form: allow is FIREWALL_ACTION_ALLOW.
+// enumValue looks up an enum value by its full name or by its short form. For example, "allow" is
+// short for FIREWALL_ACTION_ALLOW.
 func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, error) {
 	var words []string
 	for i := range d.Values().Len() {

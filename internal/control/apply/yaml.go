@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// maxExpansion limits the size of a document with its aliases expanded, as a multiple of its text.
+	// maxExpansion limits how much a YAML document may grow when its aliases are expanded. The
+	// limit is a multiple of the length of the document's text.
 	maxExpansion = 20
 	// maxDepth limits the nesting of a document with its aliases expanded.
 	maxDepth = 100
@@ -25,7 +26,8 @@ func decodeYAML(text []byte) (any, error) {
 	if err := documents.Decode(&root); err != nil {
 		return nil, err
 	}
-	// If a second document were ignored, the resource in it would be pruned.
+	// Reject any further YAML document in the text. If it were silently ignored, the resource that
+	// it defines would be pruned.
 	if err := documents.Decode(&yamlv3.Node{}); !errors.Is(err, io.EOF) {
 		return nil, errors.New(`unexpected text after the end of the document: separate documents with a "---" line`)
 	}
@@ -35,8 +37,8 @@ func decodeYAML(text []byte) (any, error) {
 	return valueOf(&root, 0)
 }
 
-// valueOf converts a node. Node.Decode is unsuitable for collections, because its search for
-// duplicate keys takes quadratic time.
+// valueOf converts a YAML node to a Go value. It avoids Node.Decode for collections, because
+// Decode's search for duplicate keys takes quadratic time.
 func valueOf(n *yamlv3.Node, depth int) (value any, err error) {
 	switch {
 	case depth > maxDepth:
@@ -60,7 +62,8 @@ func valueOf(n *yamlv3.Node, depth int) (value any, err error) {
 	return value, err
 }
 
-// mapOf converts a mapping. A key is always text, so that the field "on" is not read as a boolean.
+// mapOf converts a YAML mapping to a Go map. It treats every key as a string, so that a field named
+// "on" is not read as a boolean.
 func mapOf(n *yamlv3.Node, depth int) (fields map[string]any, err error) {
 	fields = map[string]any{}
 	for pair := range slices.Chunk(n.Content, 2) {

@@ -15,8 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file applies planned actions. The loss of many servers produces thousands of actions at
-// once, and every transaction waits for a disk write, so actions that share no record are batched.
+// This file applies the controller's planned actions to the catalog. Actions that share no record
+// are batched into one transaction. Batching is needed because the loss of many servers produces
+// thousands of actions at once, and every transaction waits for a disk write.
 
 const (
 	// actionsPerTxn is the maximum number of actions in one transaction, and maxConcurrentTxns is
@@ -49,8 +50,9 @@ func (o Options) act(ctx context.Context, p *Planner, actions []Action) error {
 	return failed
 }
 
-// rounds partitions actions into rounds whose actions share no record. Actions that share a record
-// keep their relative order.
+// rounds partitions actions into groups, called rounds, that are committed one after the other. No
+// two actions in a round change the same record. Actions that do change the same record keep their
+// relative order.
 func rounds(actions []Action) (all [][]Action) {
 	next := map[string]int{} // by record ID: the first round that does not yet use the record
 	for _, a := range actions {
@@ -77,8 +79,8 @@ func idOf(r proto.Message) string {
 	return ""
 }
 
-// applyRound commits the actions of one round and returns the ones that succeeded. It reports the
-// rest to the planner as failed.
+// applyRound commits a group of actions that share no record, and returns the actions that
+// succeeded. It reports the other actions to the planner as failed.
 func (o Options) applyRound(ctx context.Context, p *Planner, round []Action) (made []Action, err error) {
 	var mu sync.Mutex
 	var g errgroup.Group // a failed batch does not cancel the others
@@ -97,15 +99,16 @@ func (o Options) applyRound(ctx context.Context, p *Planner, round []Action) (ma
 	return made, err
 }
 
-// change commits actions and returns them split into applied and unapplied. An action whose record
-// was modified concurrently is left for the next plan, which sees the new record.
+// change commits actions. It returns the applied and the unapplied actions as separate lists. An
+// action is not applied if its record was modified concurrently. The controller's next pass then
+// plans again with the new record.
 func (o Options) change(ctx context.Context, actions []Action) (done, left []Action, err error) {
 	switch err := o.commit(ctx, actions...); {
 	case err == nil:
 		return o.clear(ctx, actions)
 	case len(actions) > 1 && !catalog.Unavailable(err) && ctx.Err() == nil:
-		// One action is blocking the batch. Bisecting finds it with a fifth of the transactions
-		// that individual commits would take.
+		// One action has caused the whole transaction to fail. Split the batch in half to find that
+		// action. This takes a fifth as many transactions as committing each action individually.
 		first, second := actions[:len(actions)/2], actions[len(actions)/2:]
 		if done, left, err = o.change(ctx, first); err != nil {
 			return done, slices.Concat(left, second), err
@@ -141,9 +144,9 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 	return txn.Commit(ctx)
 }
 
-// clear performs the steps that are not part of an action's transaction, such as deleting a
-// volume's status. It returns the actions that succeeded, and separately those for which a step
-// failed.
+// clear performs the follow-up steps of committed actions. These are the steps outside an action's
+// transaction, such as deleting a volume's status. It returns the actions whose steps all
+// succeeded, and separately the actions for which a step failed.
 func (o Options) clear(ctx context.Context, actions []Action) (done, left []Action, failed error) {
 	for _, a := range actions {
 		var err error

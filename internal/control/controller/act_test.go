@@ -34,7 +34,8 @@ func TestRounds(t *testing.T) {
 	}
 }
 
-// Conflicting actions are left for the next plan, and the rest of their batch is committed.
+// If some actions in a batch conflict with concurrent changes, the other actions are still
+// committed. The conflicting actions are left for the controller's next pass.
 func TestConflictDoesNotBlockBatch(t *testing.T) {
 	ctx := t.Context()
 	store, err := catalog.Create(ctx, catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
@@ -71,8 +72,9 @@ func TestConflictDoesNotBlockBatch(t *testing.T) {
 	}
 }
 
-// An action whose step outside the transaction fails after the commit must be reported as
-// unapplied. Otherwise it would never be planned again, because the failure changes no record.
+// Some actions have a follow-up step that runs after their transaction has been committed. If that
+// step fails, the action must be reported as unapplied. Otherwise the action would never be planned
+// again, because the failure changes no record.
 func TestFailedClearIsRetried(t *testing.T) {
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
 	if err != nil {

@@ -93,8 +93,8 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 	return ""
 }
 
-// volumeFor builds the record of an instance's volume. Local volumes are spread across servers
-// because they determine where the instances run.
+// volumeFor builds the record of a volume for an app instance. An instance must run where its local
+// volumes are, so the local volumes of different instances are spread across servers.
 func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.Slot) (*argonv1.Volume, error) {
 	v := apps.NewVolume(want, place.Number)
 	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
@@ -244,7 +244,8 @@ func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem s
 	return ""
 }
 
-// misplaced reports whether an instance is on a server that lacks its app's zone or labels.
+// misplaced reports whether an instance is on a server that is outside the app's zone or lacks the
+// labels that the app requires.
 func (p *Planner) misplaced(g *argonv1.App, m *argonv1.Machine) bool {
 	server := p.st.Servers.Get(m.GetAssignment().GetServerId())
 	return server != nil && !apps.MatchesServer(g, server)

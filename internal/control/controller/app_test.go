@@ -45,11 +45,12 @@ type appCluster struct {
 	bad string
 	// unhealthy is a command whose instances run but fail their health check.
 	unhealthy string
-	// minHealthy is the lowest number of simultaneously healthy instances since it was last set.
+	// minHealthy is the lowest number of instances that were healthy at the same time, since the
+	// test last reset this field.
 	minHealthy   int
 	eventReasons []string
-	// badTask is the number of a task that fails. maxHealthy is the highest number of tasks that
-	// ran at once.
+	// badTask is the instance number of the job task that is made to fail. maxHealthy is the
+	// highest number of tasks that ran at once.
 	badTask    uint32
 	maxHealthy int
 }
@@ -260,8 +261,8 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
-// Instances with a reload signal keep running when a secret mounted as a file changes. Any other
-// secret change replaces them.
+// A change to a secret normally replaces the instances that use it. The exception is a secret that
+// is mounted as a file in an app that has a reload signal. That app's instances keep running.
 func TestSecrets(t *testing.T) {
 	for _, c := range []struct{ signal, variable string }{{"SIGHUP", ""}, {"SIGHUP", "KEY"}, {"", ""}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
@@ -291,7 +292,7 @@ func TestSecrets(t *testing.T) {
 	}
 }
 
-// A restart restarts the instances one at a time even though their spec is unchanged.
+// Restarting an app restarts its instances one at a time, even though their spec is unchanged.
 func TestRestart(t *testing.T) {
 	r := newAppCluster(t, webApp(), "a", "b", "c")
 	r.advance(5 * time.Second)
@@ -345,8 +346,9 @@ func TestInstanceVolumes(t *testing.T) {
 	}
 }
 
-// In an app that runs on every server, a new server does not get an instance number whose local
-// volume is on an absent server. The absent server gets that number back when it returns.
+// The app in this test runs one instance on every server, each with a local volume. While a server
+// is absent, its instance number must not be given to a new server, because the absent server holds
+// that instance's volume. The absent server gets the number back when it returns.
 func TestLocalVolumesEverywhere(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Everywhere = 0, true
@@ -426,8 +428,8 @@ func TestCronJob(t *testing.T) {
 	if g := r.Apps.Get("g"); g.GetRun() != 2 || g.GetRunEnded() == nil {
 		t.Fatalf("job did not run a second time: %v", g)
 	}
-	// After a period without a leader, a missed run starts only if it is slightly overdue, not a
-	// day late.
+	// A cron job can miss a scheduled run while the cluster has no leader. The run is started late
+	// only if it is slightly overdue. A run that is a day overdue is skipped.
 	r.now = noon.Add(3*24*time.Hour + 2*time.Hour)
 	r.advance(time.Second)
 	if g := r.Apps.Get("g"); g.GetRun() != 2 || !slices.Contains(r.eventReasons, "app-run-skipped") {

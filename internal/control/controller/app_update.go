@@ -17,9 +17,9 @@ import (
 
 // This file detects failed app updates and rolls them back or pauses them.
 
-// handleFailedUpdate rolls back or pauses an app's update if a new instance has failed, and reports
-// whether it did either. The problem argument describes any other problem that the app has. If it
-// is not empty, it is appended to the reason for the pause.
+// handleFailedUpdate rolls back or pauses an app's rolling update if an updated instance has
+// failed. It reports whether it did either. The "problem" argument describes any other problem that
+// the app has, and is appended to the reason for a pause.
 func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machine, problem string) bool {
 	good := apps.LastGood(g)
 	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
@@ -64,7 +64,7 @@ func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 	return true
 }
 
-// rollBack returns an app to an earlier revision. The good argument is the index of that revision
+// rollBack returns an app to an earlier revision. The "good" argument is the index of that revision
 // in the app's history.
 func (p *Planner) rollBack(g *argonv1.App, good int, why string) {
 	next := proto.CloneOf(g)
@@ -82,8 +82,8 @@ func (p *Planner) rollBack(g *argonv1.App, good int, why string) {
 	})
 }
 
-// pauseUpdate records why an update cannot proceed. Planner.updateAppStatus clears the record when
-// the failed instance recovers.
+// pauseUpdate records in the app's status why its rolling update cannot proceed.
+// Planner.updateAppStatus clears that reason when the failed instance recovers.
 func (p *Planner) pauseUpdate(g *argonv1.App, why string) {
 	next := proto.CloneOf(g)
 	next.UpdatePaused, next.Problem = true, "update paused: "+why

@@ -16,10 +16,11 @@ import (
 
 // This file creates and grows the volumes of app instances.
 
-// provisionVolumes returns an action that creates an instance's missing volumes. The action also
-// writes the records of the existing volumes that the instance starts to use, so that it fails if
-// one of them is concurrently removed or attached. The caller adds the instance's record to the
-// action.
+// provisionVolumes returns an action that creates an instance's missing volumes. The caller must
+// add the instance's record to the action.
+//
+// The instance may also start to use volumes that already exist. The action rewrites their records,
+// so that it fails if one of those volumes is concurrently removed or attached.
 func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	var a Action
 	place := apps.Slot{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
@@ -48,8 +49,8 @@ func uses(m *argonv1.Machine, v *argonv1.Volume) bool {
 	return slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 }
 
-// discardVolumes releases the capacity that the planner reserved for the new volumes of an action
-// that will not be applied.
+// discardVolumes is called for an action that will not be applied. It releases the capacity that
+// the planner had reserved for the action's new volumes.
 func (p *Planner) discardVolumes(a Action) {
 	for _, created := range a.Create {
 		if v, ok := created.(*argonv1.Volume); ok {
@@ -69,8 +70,8 @@ func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 	return ""
 }
 
-// updateInstance gives m the app's current spec. It returns the action that provides m's volumes,
-// which must be committed together with m.
+// updateInstance sets the spec of instance m to the app's current spec. It returns the action that
+// provides the instance's volumes. That action must be committed in the same transaction as m.
 func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	a, err := p.provisionVolumes(g, m)
 	if err != nil {

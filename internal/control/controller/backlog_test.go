@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// A new leader of a large cluster handles lost servers first and eventually plans every other
-// record.
+// A new leader of a large cluster handles failed servers first. It must eventually process every
+// other catalog record too.
 func TestBacklog(t *testing.T) {
 	st, now := catalog.NewState(), time.Now()
 	for i := range 20 {

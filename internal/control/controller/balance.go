@@ -24,8 +24,9 @@ import (
 const (
 	// balanceInterval is the time between searches for further moves.
 	balanceInterval = 5 * time.Second
-	// maxMovesPerServer limits the concurrent moves from or to one server. The cluster as a whole
-	// may run one move for every serversPerMove servers, and at least two.
+	// maxMovesPerServer limits the concurrent rebalancing moves from or to one server. The limit
+	// for the whole cluster is one move for every serversPerMove servers, but never less than two
+	// moves.
 	maxMovesPerServer = 2
 	serversPerMove    = 8
 )
@@ -39,14 +40,14 @@ type balancer struct {
 	// requested is the timestamp of the one-time rebalance request that started the current search
 	// for moves.
 	requested time.Time
-	// measured holds the servers whose disks need to be checked for imbalance. These are the
-	// servers with multiple disks that have reported their disk usage since they were last found to
-	// be balanced.
+	// measured holds the servers whose disks need to be checked for uneven usage. A server with
+	// several disks is added when it reports its disk usage. It is removed once its disks are found
+	// to be balanced.
 	measured btree.Set[string]
 }
 
-// Balance returns the rebalancing moves to start now, as far as the cluster settings allow. Call it
-// after a plan that produced no actions.
+// Balance returns the rebalancing moves to start now, within the limits of the cluster settings.
+// Call it only after a call to Plan has returned no actions.
 func (p *Planner) Balance() []Action {
 	if p.now.Before(p.balancer.lastSearch.Add(balanceInterval)) || !balance.Enabled(p.st) || balance.WaitReason(p.st, p.now, p.seen.Lost) != "" {
 		return nil
@@ -77,8 +78,8 @@ func (p *Planner) Balance() []Action {
 	return p.actions
 }
 
-// balanceDisks moves replicas between the disks of a server. It starts one move per server. The
-// most argument is the maximum number of actions in the plan.
+// balanceDisks moves replicas between the disks of a server. It starts at most one move per server.
+// It stops once the plan has as many actions as the "most" argument allows.
 func (p *Planner) balanceDisks(most int) {
 	for _, id := range p.balancer.measured.Keys() {
 		if len(p.actions) >= most {
@@ -117,10 +118,10 @@ func (p *Planner) move(m balance.Move) {
 	p.putMachine(m.Machine, next, message, record.MachineEvent(next, argonv1.Severity_SEVERITY_INFO, "machine-moving", message))
 }
 
-// moveReplica adds a replica to replace the given old one. Once the new replica is in sync, the
-// store removes the old one. If disk is empty, the server chooses the disk. The why argument is the
-// reason for leaving the old location, such as "has higher usage", and becomes part of the event
-// message.
+// moveReplica adds a replica on the given server to replace the replica "old". Once the new replica
+// is in sync, the store removes the old one. If disk is empty, the server chooses the disk. The
+// "why" argument says why the replica leaves its old location, such as "has higher usage". It
+// becomes part of the event message.
 func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
 	next := proto.CloneOf(v)
 	for _, r := range next.GetReplicas() {
@@ -138,7 +139,8 @@ func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID,
 	})
 }
 
-// moveImage adds a copy of an image. Once that copy is ready, Planner.image removes the old one.
+// moveImage starts moving a copy of an image, by adding a copy on the target server. Once the new
+// copy is ready, Planner.image removes the old copy.
 func (p *Planner) moveImage(m balance.Move) {
 	next := proto.CloneOf(m.Image)
 	for _, c := range next.GetCopies() {

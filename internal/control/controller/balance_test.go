@@ -162,7 +162,8 @@ func (b *balanceCluster) score() float64 {
 	return balance.Score(placement.NewLedger(b.State.Clone()).Loads())
 }
 
-// Two servers added to a full cluster are filled, and nothing moves twice.
+// After two servers are added to a full cluster, rebalancing must fill the new servers. No object
+// may be moved twice.
 func TestBalanceFillsNewServers(t *testing.T) {
 	b := newBalanceCluster(t, argonv1.Balance_BALANCE_AUTO)
 	b.settle()
@@ -259,8 +260,8 @@ func TestBalancePolicies(t *testing.T) {
 	}
 }
 
-// A new server is filled no faster than the configured rate, and the rebalance request stays active
-// across the pauses.
+// Rebalancing fills a new server no faster than the configured rate. The rebalance request stays
+// active while the rate limit delays further moves.
 func TestBalanceRateLimit(t *testing.T) {
 	b := newBalanceCluster(t, argonv1.Balance_BALANCE_PROPOSE)
 	b.Cluster.RebalanceRequested, b.Cluster.Settings.BalanceBytesPerSecond = timestamppb.New(b.now), 64<<20
@@ -277,8 +278,8 @@ func TestBalanceRateLimit(t *testing.T) {
 	}
 }
 
-// In any cluster that grows and shrinks, no action leaves a volume with fewer in-sync replicas than
-// desired. The carry helper checks this for every action.
+// While servers are added and removed at random, no action may leave a volume with fewer in-sync
+// replicas than desired. The helper function named "carry" checks this for every action.
 func TestBalanceKeepsReplicas(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		b := newBalanceCluster(r, argonv1.Balance_BALANCE_AUTO)
@@ -303,8 +304,9 @@ func TestBalanceKeepsReplicas(t *testing.T) {
 	})
 }
 
-// If a clone starts to read from a replica that is being replaced, that replica can no longer be
-// removed. The move must then end, so that the replica does not stay marked as moving forever.
+// A replica is being moved when a clone starts to read from it. The old replica can then no longer
+// be removed. The controller must end the move, so that the replica does not stay marked as moving
+// forever.
 func TestMoveEndsForAClone(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	v := f.volume("v", 2, "a:in", "b:in", "c:in")
@@ -324,8 +326,8 @@ func TestMoveEndsForAClone(t *testing.T) {
 	}
 }
 
-// Rebalancing waits while a server may still return or a volume may still be repaired, and then
-// resumes.
+// Rebalancing pauses while a failed server might still return or a volume might still be repaired.
+// It resumes afterwards.
 func TestBalanceWaitsForRecovery(t *testing.T) {
 	for name, harm := range map[string]func(b *balanceCluster){
 		"a lost server": func(b *balanceCluster) { b.dead("e") },

@@ -12,25 +12,27 @@ import (
 )
 
 const (
-	// checkInterval is how often a small cluster plans the whole catalog to verify that incremental
-	// planning has missed nothing.
+	// checkInterval is how often the controller of a small cluster runs a full check. The check
+	// plans every catalog record, to verify that incremental planning of only the changed records
+	// has missed nothing.
 	checkInterval = 10 * time.Second
-	// checkCostRatio limits the time spent on planning the whole catalog, as a check of incremental
-	// planning, to 1/checkCostRatio of the elapsed time.
+	// checkCostRatio limits the cost of the periodic check that plans the whole catalog. That check
+	// may take at most 1/checkCostRatio of the elapsed time.
 	checkCostRatio = 1000
-	// syncTimeout bounds how long planning waits for the view to catch up with the leader's own
-	// writes before it checks for missed actions.
+	// syncTimeout limits how long the leader waits for its view to show its own writes. The leader
+	// waits before it concludes that incremental planning has missed an action.
 	syncTimeout = 200 * time.Millisecond
 )
 
-// check periodically plans the whole catalog to verify incremental planning, and should never find
-// anything to do. If it does, a planning rule depends on something that Planner does not track, and
-// incremental planning would never have produced that action.
+// check verifies incremental planning by periodically planning the whole catalog. This full plan
+// should never contain an action. An action indicates a bug: some planning rule depends on an input
+// that Planner does not track, so incremental planning would never have produced that action.
 type check struct {
 	log     *slog.Logger
 	next    time.Time
 	running sync.WaitGroup
-	// found receives the records that appear to need action. It is nil while no check is running.
+	// found receives the result of the full-catalog check: the records that appear to need an
+	// action. The channel is nil while no check is running.
 	found chan finding
 	// ahead is true if the leader has committed changes that its view might not show yet. A check
 	// against such a stale view would wrongly report those changes as missed.
@@ -44,8 +46,9 @@ type finding struct {
 	took    time.Duration
 }
 
-// missed returns the actions that incremental planning overlooked. Call it after p has found
-// nothing to do. It starts the next check when one is due.
+// missed returns the actions that the full-catalog check found and that incremental planning
+// overlooked. Call it only after the planner p has found nothing to do. It also starts the next
+// check when one is due.
 func (c *check) missed(ctx context.Context, p *Planner, s planInput) []Action {
 	if c.found == nil {
 		if time.Now().After(c.next) {

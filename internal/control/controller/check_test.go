@@ -9,8 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// The check does not report a change as missed if the leader has committed it and its view is
-// merely behind. It does report a change that is still needed after the view has caught up.
+// The full-catalog check reports changes that incremental planning missed. It must not report a
+// change that the leader has committed but that the leader's view does not show yet. It must report
+// a change that is still needed after the view has caught up.
 func TestCheckWaitsForOwnChanges(t *testing.T) {
 	for _, made := range []bool{true, false} {
 		f := newFixture("a")

@@ -109,8 +109,8 @@ func (p *Planner) beingSuspended(m *argonv1.Machine) bool {
 	})
 }
 
-// discard removes a checkpoint's snapshots and memory volume, and then its record. A snapshot that
-// is the base of other volumes stays until they no longer need it.
+// discard removes a checkpoint's snapshots and memory volume, and then the checkpoint's record. A
+// snapshot from which other volumes were cloned is kept until those volumes no longer need it.
 func (p *Planner) discard(c *argonv1.Checkpoint) {
 	if p.neededForResume(c) {
 		return
@@ -143,8 +143,8 @@ func (p *Planner) discard(c *argonv1.Checkpoint) {
 	p.act(Action{Why: fmt.Sprintf("checkpoint %s removed", c.GetMeta().GetName()), Delete: []proto.Message{c}})
 }
 
-// dropSnapshot deletes a snapshot from v immediately if it was never taken. Otherwise it marks the
-// snapshot for removal once no volume is based on it.
+// dropSnapshot removes a snapshot from volume v. A snapshot that was requested but never taken is
+// deleted immediately. Any other snapshot is marked for removal once no volume uses it as its base.
 func dropSnapshot(v *argonv1.Volume, id uint32) {
 	if s := record.Snapshot(v, id); record.Taken(s) {
 		s.Removing = true

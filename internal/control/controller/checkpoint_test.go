@@ -33,7 +33,8 @@ func (f fixture) checkpoint(id string, state argonv1.CheckpointState, age time.D
 	return c
 }
 
-// planned returns machine m and checkpoint c after one plan, and the reasons of the machine events.
+// planned runs the planner once. It returns the resulting records of the test's machine "m" and
+// checkpoint "c", and the reasons of the machine's events.
 func planned(f fixture) (m *argonv1.Machine, c *argonv1.Checkpoint, events []string) {
 	m, c = f.Machines.Get("m"), f.Checkpoints.Get("c")
 	for _, a := range f.plan(0) {
@@ -117,8 +118,8 @@ func TestLostMachineIsResumed(t *testing.T) {
 	}
 }
 
-// TestSuspension checks that after any failure during a suspend, the machine either continues with
-// its running guest or is suspended with its memory saved.
+// TestSuspension injects failures while a machine is being suspended. Afterwards, either the guest
+// must still be running, or the machine must be suspended with its memory saved.
 func TestSuspension(t *testing.T) {
 	taking := func(f fixture) *argonv1.Checkpoint {
 		c := f.checkpoint("c", cpTaking, time.Minute)

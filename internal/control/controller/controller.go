@@ -37,8 +37,8 @@ type Options struct {
 	Log     *slog.Logger
 }
 
-// planSlice is the number of records that one plan takes from the backlog of records waiting to be
-// planned. slicePause is the delay before the next plan takes more.
+// planSlice is the number of records that one controller pass takes from the backlog of unprocessed
+// records. slicePause is the delay before the next pass takes more.
 const (
 	planSlice  = 2000
 	slicePause = 20 * time.Millisecond

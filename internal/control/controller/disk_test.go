@@ -74,7 +74,8 @@ func (f fixture) simulateAgents(v *argonv1.Volume, does func() bool) {
 	}
 }
 
-// Replicas move from a full disk to a new one until the disks are balanced, and then stop moving.
+// When a disk is added to a server whose disk is full, replicas move to the new disk. They stop
+// moving once the disks are balanced.
 func TestNewDiskIsFilled(t *testing.T) {
 	f := newFixture("a")
 	f.Servers.Get("a").Disks = []*argonv1.Disk{{}, {Name: "d1"}}
@@ -106,9 +107,9 @@ func TestNewDiskIsFilled(t *testing.T) {
 	}
 }
 
-// TestParentLeavesWithItsClone checks that a clone prevents a replica of its parent volume from
-// moving only if the clone reads from that replica. When both the parent and the clone must leave a
-// server, neither blocks the other.
+// TestParentLeavesWithItsClone uses a clone and the parent volume from which it was cloned. The
+// clone may keep a replica of the parent from moving only if the clone reads from that replica.
+// When both volumes must leave a server, neither may block the other.
 func TestParentLeavesWithItsClone(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	room := &argonv1.Storage{ServerLabels: map[string]string{"room": "1"}}

@@ -17,10 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file moves machines off drained servers. The agents perform the move; the planner only
-// requests it. It requests a live migration (Assignment.migration) or, if that is impossible, a
-// stop followed by a start on another server (Assignment.move). It clears Assignment.move once the
-// machine has arrived.
+// This file moves machines off drained servers. The planner only requests each move, and the agents
+// perform it. The planner requests a live migration (Assignment.migration) if possible. Otherwise
+// it requests a stop followed by a start on another server (Assignment.move). It clears
+// Assignment.move once the machine has arrived.
 
 // drained reports whether machines must leave a server because it is being drained or lacks the
 // compute role.
@@ -77,9 +77,9 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-moving", message))
 }
 
-// migrationTarget chooses the target server for a live migration, or returns why the machine cannot
-// be live-migrated. One failed attempt rules out live migration, unless the attempt's target server
-// has itself failed.
+// migrationTarget chooses the target server for a live migration. If the machine cannot be
+// live-migrated, the error says why. A failed live migration is not retried, unless the target
+// server of that attempt has gone down.
 func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err error) {
 	failed := workload.FailedDrainMigration(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
@@ -106,9 +106,9 @@ func (p *Planner) unplaceableReason(m *argonv1.Machine) string {
 	return ""
 }
 
-// projectedLedger returns the servers' capacity as it will be once all moving machines, except the
-// given one, have been placed. The capacity that those machines will need is therefore not counted
-// as free.
+// projectedLedger returns the capacity that the servers will have once all machines that are
+// currently moving have been placed. The machine in the "but" argument is left out. Capacity that
+// the other moving machines will need is therefore not counted as free.
 func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
 	ledger := p.ledger.Fork()
 	for m := range p.st.MachinesMoving() {
@@ -124,8 +124,8 @@ func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
 	return ledger
 }
 
-// cancelMove cancels the move of a stopped machine that no longer fits anywhere else. The machine
-// restarts on its original server.
+// cancelMove cancels the move of a machine that was stopped in order to move it, but that no longer
+// fits on any other server. The machine restarts on its original server.
 func (p *Planner) cancelMove(m *argonv1.Machine, why string) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil

@@ -56,8 +56,8 @@ func TestDrainMovesMachines(t *testing.T) {
 		m.Assignment.Move = &argonv1.Move{FromServerId: "a", Epoch: 3}
 		return m
 	}
-	// The sent helper gives a machine a pending migration to server b. The failed helper gives it a
-	// failed migration.
+	// The helper function "sent" gives a machine a pending migration to server b. The helper
+	// function "failed" gives a machine a failed migration.
 	sent := func(m *argonv1.Machine) *argonv1.Machine {
 		workload.RequestMigration(m.Assignment, "i", "b", noon, time.Minute)
 		return m
@@ -297,7 +297,7 @@ func TestBadDisk(t *testing.T) {
 	}
 }
 
-// An image copy is removed once another server has the image.
+// The copy of an image on an evacuated server is removed once another server has the image.
 func TestEvacuationMovesImages(t *testing.T) {
 	f := newFixture("a", "b", "c").drain("a", &argonv1.Drain{Evacuate: true})
 	f.Images.Put("i", &argonv1.Image{Meta: meta("i"), Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}}})
@@ -313,10 +313,10 @@ func TestEvacuationMovesImages(t *testing.T) {
 	}
 }
 
-// TestDrainEnds checks that a drain terminates in any cluster. Each machine must have moved, or
-// still run in place because it fits nowhere else. Concurrent moves never exceed the limit, a
-// volume never drops below its desired number of in-sync replicas, and a machine runs only on its
-// assigned server.
+// TestDrainEnds checks that a drain terminates in any cluster. At the end, each machine must have
+// moved, unless it fits nowhere else and still runs on its original server. Throughout the drain,
+// concurrent moves must stay within the limit, every volume must keep its desired number of in-sync
+// replicas, and each machine may run only on its assigned server.
 func TestDrainEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers := []string{"a", "b", "c", "d"}[:rapid.IntRange(2, 4).Draw(t, "servers")]

@@ -10,17 +10,19 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file throttles the moves of replicas off an evacuated server or disk, under the same
-// per-server and per-link limits as other moves. Restoring a volume's missing replicas is never
-// throttled by these limits.
+// This file throttles the moves of replicas off a server or disk that is being evacuated. The same
+// per-server and per-link limits apply as for other moves. These limits never delay the replacement
+// of a volume's missing replicas.
 
-// evacuation tracks the replacement replicas being copied during one plan.
+// evacuation tracks the replicas that are being copied to replace those on evacuated servers or
+// disks. It is valid for one controller pass.
 type evacuation struct {
-	// state is the catalog state of the plan that these counts belong to.
+	// state is the catalog state of the controller pass for which the replica copies were counted.
 	state   *catalog.State
 	traffic *balance.Traffic
-	// held is the set of servers whose evacuation has reached the limits on concurrent copies. For
-	// the rest of the plan, the planner does not look for new locations for their replicas.
+	// held is the set of evacuated servers that have reached the limit on concurrent replica
+	// copies. For the rest of the current pass, the planner does not try to move more replicas off
+	// these servers.
 	held map[string]bool
 }
 
@@ -30,9 +32,9 @@ func (s scheduler) Throttled(from string) bool {
 	return p.evacuation.state == p.st && p.evacuation.held[from]
 }
 
-// ReserveCopy reports whether a volume may be copied to the given servers now, and if so counts the
-// copies against the limits on concurrent copies. The from argument is the server being evacuated,
-// or "" if the limits do not apply to these copies.
+// ReserveCopy reports whether a volume may be copied to the given servers now. If so, it counts the
+// copies against the limits on concurrent copies. The "from" argument is the server that is being
+// evacuated. It is "" if the limits do not apply to these copies.
 func (s scheduler) ReserveCopy(v *argonv1.Volume, from string, to []string) bool {
 	p := s.p
 	if from == "" {
@@ -54,8 +56,9 @@ func (s scheduler) ReserveCopy(v *argonv1.Volume, from string, to []string) bool
 	return true
 }
 
-// copying returns the current copy traffic: the replicas that are being resynced to replace a
-// departing replica. A replica on an unavailable server does not count against the limits.
+// copying returns the replica copies that count against the limits on concurrent moves. These are
+// the replicas that are being resynced to replace a replica that is moving away. A replica on an
+// unavailable server is not counted.
 func (p *Planner) copying() *balance.Traffic {
 	traffic := balance.NewTraffic(p.st)
 	for _, v := range slices.AppendSeq(slices.Collect(p.st.VolumesMoving()), p.st.VolumesUnsettled()) {

@@ -25,10 +25,11 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const gib = 1 << 30
 
-// noon is the time at which every test plans. The cluster is one day old by then.
+// noon is the simulated time at which every test runs the planner. The cluster is one day old by
+// then.
 var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
-// fixture is a cluster described by a test. Names double as IDs.
+// fixture is the catalog state of a cluster that a test builds. Each object's name is also its ID.
 type fixture struct{ *catalog.State }
 
 func newFixture(servers ...string) fixture {
@@ -101,8 +102,9 @@ func (f fixture) basedOn(image string, replicas ...string) fixture {
 	return f
 }
 
-// plan runs the planner at noon. The absent argument is how long ago the failed servers were
-// declared lost. If it is positive, the planner assumes that their loss has already been reported.
+// plan runs the planner at the simulated time noon. The "absent" argument is how long ago the
+// failed servers were declared lost. If it is positive, the planner assumes that their loss has
+// already been reported.
 func (f fixture) plan(absent time.Duration) []Action {
 	seen := f.watched(noon.Add(-absent)).Observe(f.State, noon)
 	told := map[string]bool{}
@@ -112,8 +114,9 @@ func (f fixture) plan(absent time.Duration) []Action {
 	return Plan(f.Relink(), noon, seen, told)
 }
 
-// watched returns an Observation that started a day ago, when every server had a lease. The since
-// argument is the time at which the Observation first saw the fixture's current state.
+// watched returns the Observation of a server that has been watching the cluster for a day. At the
+// start of that day, every server had a lease. The "since" argument is the time at which the
+// observer first saw the fixture's current state.
 func (f fixture) watched(since time.Time) Observation {
 	before := f.Clone()
 	for id := range f.Checkpoints.All() {

@@ -16,9 +16,8 @@ import (
 // ImageCopies is the default number of servers that keep an image: enough to survive the loss of one.
 const ImageCopies = 2
 
-// image keeps copies of an image on enough servers, or completes the image's removal. If replicas
-// on a server use that server's copy as their base, the copy is kept for as long as the server
-// exists.
+// image keeps copies of an image on enough servers, or completes the image's removal. A copy that
+// is the base of replicas on the same server is kept for as long as that server exists.
 func (p *Planner) image(i *argonv1.Image) {
 	if i.GetRemoving() {
 		p.removeImage(i)

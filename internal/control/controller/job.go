@@ -92,7 +92,8 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 			p.at(due)
 			return false
 		case runs && !job.GetReplace(), p.now.Sub(due) > maxStartDelay:
-			// Skip this run. The next one is computed from the current time.
+			// Skip this scheduled run of the cron job. Its next run is computed from the current
+			// time.
 			why := "the previous run is still active"
 			if !runs {
 				why = "the start deadline was missed"

@@ -57,8 +57,9 @@ func (p *Planner) machine(m *argonv1.Machine) {
 	}
 }
 
-// asWorkload extracts the fields that determine a machine's assignment. An unknown desired state,
-// written by a newer version of argon, is left for that version to handle.
+// asWorkload extracts the fields that determine a machine's assignment. A newer version of argon
+// may have written a desired state that this version does not know. Such a machine is left for the
+// newer version to handle.
 func asWorkload(m *argonv1.Machine) workload.Workload {
 	w := workload.Workload{Assignment: m.GetAssignment(), Stopped: record.AtRest(m), Arrived: record.Arrived(m)}
 	switch m.GetRun().GetDesired() {
@@ -81,7 +82,8 @@ func (p *Planner) removeMachine(m *argonv1.Machine) {
 	})
 }
 
-// unplace unassigns a stopped machine from its server, which frees its memory for other machines.
+// unplace unassigns a stopped machine from its server. The memory that was reserved for the machine
+// becomes available to other machines.
 func (p *Planner) unplace(m *argonv1.Machine) {
 	next := proto.CloneOf(m)
 	reason := m.GetStatus().GetReason()
@@ -179,14 +181,15 @@ func (p *Planner) onLoss(m *argonv1.Machine) (*argonv1.Machine, []*argonv1.Event
 			c.GetMeta().GetName(), c.GetTaken().AsTime().UTC().Format("2006-01-02 15:04:05 MST")))}
 }
 
-// endMigration clears a migration that the machine's agent is no longer performing.
+// endMigration clears a live migration from a machine's record, because the machine's agent is no
+// longer performing it.
 func (p *Planner) endMigration(m *argonv1.Machine, why string) {
 	workload.EndMigration(m.Assignment, p.st.Servers.Get(m.GetAssignment().GetServerId()), p.now, why)
 }
 
-// waitsForDisk describes the first of the machine's volumes that no server can currently serve, or
-// returns "" if all are available. While a volume is unavailable, moving the machine to another
-// server would not help.
+// waitsForDisk checks whether all of a machine's volumes are available. It returns a description of
+// the first volume that no server can currently serve, or "" if there is none. While a volume is
+// unavailable, moving the machine to another server would not help.
 func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := p.st.Volumes.Get(id)
@@ -200,8 +203,9 @@ func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 	return ""
 }
 
-// putMachine plans an update of a machine's record if the new record (next) differs from the old
-// one. The events are emitted only with an update, so an unchanged state is not reported twice.
+// putMachine plans an update of a machine's record, if the record "next" differs from the record
+// "old". Otherwise it does nothing and emits none of the events, so that an unchanged state is not
+// reported twice.
 func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...*argonv1.Event) {
 	if old.GetAssignment().GetEpoch() == next.GetAssignment().GetEpoch() && proto.Equal(old, next) { // comparing epochs first is cheaper
 		return

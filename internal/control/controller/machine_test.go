@@ -306,7 +306,7 @@ func TestMachineIsRemovedOnceStopped(t *testing.T) {
 	}
 }
 
-// Machines placed by the same plan are not allocated the same memory.
+// Machines that are placed in the same controller pass must not overcommit a server's memory.
 func TestPlanDoesNotOvercommitMemory(t *testing.T) {
 	f := newFixture("a", "b", "c").dead("c")
 	for i := range 5 {

@@ -10,10 +10,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
-// Observation records what one observer has seen in the catalog, timed by the observer's own clock.
-// Only the Observation determines whether a server is lost. The timestamps in records are not used,
-// because they come from other hosts' clocks, which may be arbitrarily wrong and may be stepped at
-// any time. An Observation is immutable; Observe returns the next one.
+// Observation records what one server has seen in the catalog, and when it saw it according to its
+// own clock. The controller decides whether a server is lost from the Observation alone. It ignores
+// the timestamps in records, because they come from other hosts' clocks, which may be wrong or may
+// jump at any time. An Observation is immutable; Observe returns the next one.
 type Observation struct {
 	// Lost maps each lost server to the time at which this observer noticed the loss. A server
 	// without a lease is not listed while it is within a grace period; see Observe.
@@ -86,8 +86,8 @@ func (o Observation) observe(st *catalog.State, now time.Time, sig signals) Obse
 	return next
 }
 
-// updateSighting returns the given version of a record together with the time at which that version
-// was first seen. The record must currently exist.
+// updateSighting returns the time at which the given version of a record was first seen, together
+// with that version. The record must currently exist.
 func updateSighting(before map[string]sighting, id string, version int64, now time.Time) sighting {
 	if s, known := before[id]; known && s.version == version {
 		return s
@@ -108,13 +108,15 @@ func (o Observation) checkpointStateAge(c *argonv1.Checkpoint, now time.Time) ti
 	return now.Sub(s.at)
 }
 
-// observeInterval is the time between observations on a server that is not the leader.
+// observeInterval is how often a server that is not the leader updates its Observation of which
+// servers are lost.
 const observeInterval = time.Second
 
-// Observer keeps an Observation up to date. Every server runs one, whether or not it is the leader.
-// Otherwise a new leader would have to observe for two lease periods before it could declare a
-// server lost, and the old leader may well have been on the very server whose machines need to fail
-// over. Observer is safe for concurrent use.
+// Observer keeps an Observation up to date. It is safe for concurrent use.
+//
+// Every server runs an Observer, even if it is not the leader. Otherwise a new leader would have to
+// observe for two lease periods before it could declare a server lost. That would delay failover
+// whenever the failed server was itself the previous leader.
 type Observer struct {
 	view *catalog.View
 	feed *catalog.Feed
@@ -130,8 +132,8 @@ type Observer struct {
 	changes catalog.Changes
 }
 
-// NewObserver returns an Observer with an empty observation. now must meet the requirements of
-// Observe.
+// NewObserver returns an Observer with an empty observation. The "now" function must read a
+// monotonic clock, as Observe requires.
 func NewObserver(view *catalog.View, now func() time.Time) *Observer {
 	return &Observer{view: view, feed: view.Feed(), now: now}
 }
@@ -142,9 +144,9 @@ func (o *Observer) With(l Liveness) *Observer {
 	return o
 }
 
-// Run observes the catalog until ctx is done, and returns ctx.Err(). A server that caches only its
-// own part of the catalog cannot become the leader, so it stops observing. It also discards its
-// observation, which could otherwise be long out of date when observing resumes.
+// Run observes the catalog until ctx is done, and returns ctx.Err(). Observing pauses while the
+// server has only a partial view, because such a server cannot become the leader. Run then also
+// discards the current Observation, which could be long out of date when observing resumes.
 func (o *Observer) Run(ctx context.Context) error {
 	var probing sync.WaitGroup
 	defer probing.Wait()
@@ -210,8 +212,8 @@ func (o *Observer) take() planInput {
 	return s
 }
 
-// refreshLocked recomputes the observation when a relevant record has changed, and periodically to
-// account for elapsed time. The caller must hold mu.
+// refreshLocked recomputes the Observation if a relevant record has changed. It also recomputes it
+// periodically, to account for elapsed time. The caller must hold mu.
 func (o *Observer) refreshLocked() (*catalog.State, time.Time) {
 	st, changes := o.feed.Take()
 	now := o.now()

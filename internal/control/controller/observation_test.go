@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// In every case, server a has no lease at noon.
+// In every test case, the server named "a" has no lease at the simulated time noon.
 func TestLost(t *testing.T) {
 	leases := func(f fixture, seen Observation, at time.Time, servers ...string) Observation {
 		f.dead("a", "b")
@@ -72,8 +72,8 @@ func TestLost(t *testing.T) {
 	}
 }
 
-// A failed server is declared lost after the same delay regardless of the servers' clocks, even if
-// they are stepped.
+// A failed server is declared lost after the same delay, even if the servers' clocks are wrong or
+// jump.
 func TestLossDetectionIgnoresRemoteClocks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		wrong := rapid.Custom(func(t *rapid.T) *timestamppb.Timestamp {
@@ -98,8 +98,8 @@ func TestLossDetectionIgnoresRemoteClocks(t *testing.T) {
 	})
 }
 
-// If the last run of periodic work was recorded by a wrong clock, the work is neither postponed
-// indefinitely nor repeated immediately.
+// The time of the last run of periodic work may have been recorded by a server with a wrong clock.
+// The next run must then be neither postponed indefinitely nor started immediately.
 func TestIntervalsTolerateClockErrors(t *testing.T) {
 	p := NewPlanner()
 	p.now = noon
@@ -154,8 +154,8 @@ func TestServerLossAndReturnEvents(t *testing.T) {
 	step(5*time.Second, "the server is lost again", "server-lost")
 }
 
-// A checkpoint that never starts is aborted, and a failed one is removed, after a timeout measured
-// by the leader's clock.
+// A checkpoint that never starts is aborted after a timeout, and a failed checkpoint is removed
+// after a timeout. Both timeouts are measured by the leader's clock.
 func TestCheckpointTimeoutsUseLeaderClock(t *testing.T) {
 	for _, ahead := range []time.Duration{-48 * time.Hour, 0, 48 * time.Hour} {
 		f := newFixture("a", "b")

@@ -48,9 +48,9 @@ func (p *Planner) grace() time.Duration {
 	return record.ReplicaGrace(p.st.Cluster.GetSettings())
 }
 
-// due reports whether periodic work is due again, given the recorded time of its last run and its
-// interval. The timestamp may come from a wrong clock, so it is ignored if it is more than one
-// interval in the future.
+// due reports whether periodic work is due again. The "last" argument is the recorded time of the
+// last run, and "every" is the interval. A recorded time that is more than one interval in the
+// future must come from a wrong clock, and is ignored.
 func (p *Planner) due(last *timestamppb.Timestamp, every time.Duration) bool {
 	passed := p.now.Sub(last.AsTime())
 	if passed >= every || -passed > every {
@@ -87,8 +87,8 @@ func (p *Planner) appearsLost(serverID string) bool {
 	return lost || p.st.Servers.Get(serverID) == nil
 }
 
-// lostPastGrace reports whether a server has been lost for longer than the grace period, so that
-// its data is re-replicated elsewhere.
+// lostPastGrace reports whether a server has been lost for longer than the grace period. After that
+// period, the server's data is replicated to other servers.
 func (p *Planner) lostPastGrace(serverID string) bool {
 	if p.st.Servers.Get(serverID) == nil {
 		return true
@@ -105,8 +105,9 @@ func (p *Planner) lostPastGrace(serverID string) bool {
 	return true
 }
 
-// usage clears the usage record of a removed server, and notes servers whose disks may be
-// unbalanced.
+// usage handles a server's usage record. If the server has been removed, it plans the deletion of
+// the record. If the server has several disks, it marks the server to be checked for uneven disk
+// usage.
 func (p *Planner) usage(u *argonv1.Usage) {
 	serverID := p.subject.ID
 	if len(u.GetDisks()) > 1 {

@@ -27,9 +27,9 @@ import (
 // A planning rule with any other dependency must declare it in one of these ways.
 // TestIncrementalPlansMissNothing and the periodic checks in Run detect omissions.
 type Planner struct {
-	// These fields describe the plan in progress: the current record, the inputs, and the actions
-	// so far. st already reflects those actions, so capacity taken by one placement is unavailable
-	// to the next.
+	// These fields describe the controller pass in progress: the record that is being planned, the
+	// inputs, and the actions so far. The catalog state st already includes the effects of those
+	// actions. Capacity that one placement takes is therefore unavailable to the next.
 	subject catalog.Ref
 	now     time.Time
 	seen    Observation
@@ -40,8 +40,8 @@ type Planner struct {
 	scrubbing bool
 
 	queue *workQueue
-	// ledger tracks the capacity used on each server in st. The planner changes the machines,
-	// volumes and images in st through it.
+	// ledger tracks the capacity that is used on each server in the catalog state st. The planner
+	// must go through the ledger to change the machines, volumes and images in st.
 	ledger *placement.Ledger
 	// reportedLost holds the servers for which a server-lost event has been emitted.
 	reportedLost map[string]bool
@@ -61,8 +61,8 @@ func NewPlanner() *Planner {
 	return &Planner{driverOf: driver.For, reportedLost: map[string]bool{}, queue: newWorkQueue()}
 }
 
-// Plan returns the actions to take now. The changes argument lists the catalog changes since the
-// previous plan. The seen argument must be an Observation of st.
+// Plan returns the actions to take now. The "changes" argument lists the catalog changes since the
+// previous call. The "seen" argument must be an Observation of st.
 func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) []Action {
 	todo := p.queue.next(st, changes, now, seen)
 	p.now, p.seen, p.actions, p.assumed = now, seen, nil, assumptions{}
@@ -92,7 +92,8 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	return p.actions
 }
 
-// each plans the pending records of one kind in ID order. Machines are ordered by priority first.
+// each calls the "plan" function for every pending record of one kind, in ID order. Machines are
+// ordered by priority first.
 func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T], plan func(T)) {
 	ids := slices.Sorted(maps.Keys(todo.records[kind]))
 	if todo.all {
@@ -113,8 +114,8 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 	p.assumed.current = nil
 }
 
-// Plan returns the actions for the whole catalog, independently of any earlier plan. The told
-// argument holds the servers that have already been reported as lost.
+// Plan returns the actions for the whole catalog, without using any state from an earlier call. The
+// "told" argument holds the servers that have already been reported as lost.
 func Plan(st *catalog.State, now time.Time, seen Observation, told map[string]bool) []Action {
 	p := NewPlanner()
 	p.reportedLost = told
@@ -126,10 +127,11 @@ func (p *Planner) act(a Action) {
 	p.actions = append(p.actions, a)
 }
 
-// wait requeues the current record for the next plan, even if nothing changes in the catalog.
+// wait queues the record that is being planned for the controller's next pass, even if nothing
+// changes in the catalog.
 func (p *Planner) wait() { p.queue.add(p.subject) }
 
-// at requeues the current record at time t.
+// at queues the record that is being planned, so that it is planned again at time t.
 func (p *Planner) at(t time.Time) { p.queue.addAt(p.subject, t) }
 
 // Done records that an action of the last plan was applied.

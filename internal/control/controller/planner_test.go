@@ -17,8 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Whatever happens to a cluster, once incremental planning has nothing left to do, a full plan
-// finds nothing either.
+// Incremental planning looks only at changed records, but must miss nothing. After any sequence of
+// changes, once it has nothing left to do, planning the whole catalog must produce no actions
+// either.
 func TestIncrementalPlansMissNothing(t *testing.T) {
 	actions := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -71,7 +72,7 @@ func (w *randomCluster) touch(kind, id string) {
 	w.changes.Add(catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: id}: {}}})
 }
 
-// change applies one random change made by a user, a server, or the passage of time.
+// change applies one random change that is caused by an operator, a server, or the passage of time.
 func (w *randomCluster) change() {
 	server := w.pick("server", "a", "b")
 	switch w.pick("happens", "lease", "server", "machine", "machine", "status", "volume", "volume", "replica", "image", "checkpoint", "time", "attachment", "usage", "app", "app", "copy") {

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// This file implements priorities and preemption: when capacity is short, it decides which machines
-// are placed first and which are stopped to make way for them.
+// This file implements machine priorities and preemption. When capacity is short, it decides which
+// machines are placed first and which machines are stopped to free capacity.
 
 // byPriority stably sorts machine IDs into planning order, highest priority first.
 func (p *Planner) byPriority(ids []string) {

@@ -13,15 +13,16 @@ import (
 
 // workQueue decides which records each plan covers. It contains no planning rules.
 type workQueue struct {
-	// last is the catalog state of the previous plan, and lastTime is the time of that plan. The
-	// missing field holds the servers that were lost at that time.
+	// last is the catalog state of the previous controller pass, and lastTime is the time of that
+	// pass. The "missing" field holds the servers that were lost at that time.
 	last     *catalog.State
 	lastTime time.Time
 	missing  map[string]time.Time
 
-	// backlog holds the records that still await a full replan. Each plan takes at most q.slice
-	// records from the backlog, or all of them if q.slice is 0. Planning all of a large cluster
-	// takes seconds, which must not delay the failover of a lost server's machines.
+	// backlog holds the records that have yet to be planned while the planner works through the
+	// whole catalog. Each pass takes at most q.slice records from the backlog, or all of them if
+	// q.slice is 0. The work is split up because it takes seconds in a large cluster, and must not
+	// delay the failover of a lost server's machines.
 	backlog []catalog.Ref
 	slice   int
 
@@ -29,7 +30,7 @@ type workQueue struct {
 	times   *btree.BTreeG[replanTimer]
 }
 
-// replanTimer is the time at which a record must be replanned.
+// replanTimer pairs a record with the time at which the controller must plan that record again.
 type replanTimer struct {
 	at     time.Time
 	record catalog.Ref
@@ -49,8 +50,8 @@ func (q *workQueue) add(r catalog.Ref) { q.waiting[r] = struct{}{} }
 // addAt queues a record for the first plan at or after t.
 func (q *workQueue) addAt(r catalog.Ref, t time.Time) { q.times.Set(replanTimer{t, r}) }
 
-// advance saves the inputs of a plan, so that workQueue.next can later find out what has changed
-// since.
+// advance saves the inputs of the current controller pass. workQueue.next later compares against
+// them to find what has changed.
 func (q *workQueue) advance(st *catalog.State, now time.Time, seen Observation) {
 	q.last, q.lastTime, q.missing = st, now, seen.Lost
 }
@@ -78,14 +79,15 @@ func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Ti
 	if q.backlog = q.backlog[n:]; len(q.backlog) == 0 {
 		q.backlog = nil
 	}
-	// Check the previous state too: a record that used to refer to the changed record may have been
-	// waiting for it.
+	// Queue the records that depend on each changed record. Look for them in the previous catalog
+	// state too, because a record that no longer refers to the changed record may have been waiting
+	// for it.
 	for r := range changes.Refs {
 		if was, is := q.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
 			continue // Only the load changed, and records that wait for capacity are replanned in every pass anyway.
 		}
-		// A lease needs no previous state, because any record that left its server is itself among
-		// the changes.
+		// Skip the previous catalog state if the changed record is a lease. Any record that has
+		// moved off the lease's server has changed too, and is therefore queued anyway.
 		if r.Kind != catalog.KindLease {
 			t.changed(q.last, r)
 		}

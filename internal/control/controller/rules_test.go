@@ -24,9 +24,9 @@ func (b *balanceCluster) set(server string, change func(*argonv1.Server)) {
 	b.changes = catalog.Changes{All: true}
 }
 
-// Affinity rules hold both at initial placement and after a server is lost. Without a rule, the two
-// machines would share the one large server in the anti-affinity case, and be spread out in the
-// affinity case.
+// Affinity rules must hold both at initial placement and after a server is lost. Each case is set
+// up so that the rule makes a difference. Without the anti-affinity rule, the two machines would
+// share the one large server. Without the affinity rule, they would be placed on different servers.
 func TestAffinityAndAntiAffinity(t *testing.T) {
 	for name, tt := range map[string]struct {
 		spec     *argonv1.MachineSpec
@@ -55,8 +55,8 @@ func TestAffinityAndAntiAffinity(t *testing.T) {
 	}
 }
 
-// Replicas that are restricted by server labels move only to matching servers, during both
-// rebalancing and drains.
+// If a volume requires certain server labels, its replicas move only to servers that have those
+// labels. This holds for rebalancing and for drains.
 func TestReplicaServerLabels(t *testing.T) {
 	b := newBalanceCluster(t, argonv1.Balance_BALANCE_UNSPECIFIED)
 	b.grow("d", "e")
@@ -82,7 +82,8 @@ func TestReplicaServerLabels(t *testing.T) {
 	check("drain", "a")
 }
 
-// A server that loses the compute role has its machines live-migrated away and keeps its replicas.
+// When a server loses the compute role, its machines are live-migrated to other servers. Its
+// replicas stay in place.
 func TestRemovingComputeRoleMovesMachines(t *testing.T) {
 	b := newBalanceCluster(t, argonv1.Balance_BALANCE_OFF)
 	b.grow("d")

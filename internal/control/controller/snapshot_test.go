@@ -20,7 +20,8 @@ func snap(v *argonv1.Volume, name string, replicas ...uint32) *argonv1.Snapshot 
 	return s
 }
 
-// clone adds a volume based on a snapshot of another, on one server.
+// clone adds a volume that is cloned from a snapshot of the parent volume. The clone has one
+// replica, on the given server.
 func (f fixture) clone(name string, parent *argonv1.Volume, snapshot uint32, server string) *argonv1.Volume {
 	v := f.volume(name, 1, server+":in")
 	v.Base = &argonv1.Base{VolumeId: parent.GetMeta().GetId(), SnapshotId: snapshot}
@@ -111,7 +112,8 @@ func TestUnusedBaseIsDropped(t *testing.T) {
 		t.Errorf("base %v, epoch %d", next.GetBase(), next.GetEpoch())
 	}
 
-	// A volume that was never attached must not get an empty replica once its base is dropped.
+	// Repeat the test with a volume that was never attached. Once its base is dropped, it must no
+	// longer count as a new volume, for which an empty replica could be created.
 	v.Epoch, v.Clean = 0, false
 	if next := only[*argonv1.Volume](t, f.plan(time.Second)); next.GetBase() != nil || next.GetEpoch() != 1 || !next.GetClean() {
 		t.Errorf("never attached: base %v, epoch %d, clean %v", next.GetBase(), next.GetEpoch(), next.GetClean())

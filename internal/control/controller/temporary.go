@@ -11,8 +11,8 @@ import (
 // This file removes the temporary snapshots and volumes that an API call leaves behind when its
 // daemon exits.
 
-// abandoned reports whether the daemon process that created a temporary record has exited. The
-// records of a server that is only briefly unreachable do not count as abandoned.
+// abandoned reports whether the daemon process that created a temporary snapshot or volume has
+// exited. It returns false if that daemon's server is only briefly unreachable.
 func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 	if run == nil {
 		return false
@@ -25,8 +25,8 @@ func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 	return false
 }
 
-// dropAbandoned removes a volume's abandoned snapshots, and the volume itself if its import was
-// abandoned.
+// dropAbandoned removes a volume's temporary snapshots if the daemon that created them has exited.
+// It also removes the volume itself if the daemon that was importing it has exited.
 func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
 	for _, s := range slices.Clone(v.GetSnapshots()) {
 		if !s.GetRemoving() && v.GetRollbackTo() != s.GetId() && p.abandoned(s.GetTemporaryFor()) {

@@ -10,9 +10,9 @@ import (
 func TestAbandonedTemporaryRecords(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		// run is the ID of the daemon process in the lease of the server that created the record.
-		// If it is empty, that server has no lease, and the absent field is how long the lease has
-		// been missing.
+		// run is the daemon run ID in the lease of the server that created the temporary record. If
+		// it is empty, that server has no lease. The "absent" field then says how long the lease
+		// has been missing.
 		run       string
 		absent    time.Duration
 		abandoned bool

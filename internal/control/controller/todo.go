@@ -10,13 +10,14 @@ import (
 type todo struct {
 	// all means that every record is planned and the other fields are ignored.
 	all bool
-	// reset means that all earlier planning state is discarded. The records that this todo does not
-	// list are queued in workQueue.backlog for later plans.
+	// reset means that all state from earlier controller passes is discarded. Every record that is
+	// not in this set is added to workQueue.backlog, to be planned in a later pass.
 	reset bool
-	// records holds the IDs by kind. A volume's status is listed under the volume.
+	// records holds the IDs of the records to plan, by kind. A change to a volume's status is
+	// listed as a change to the volume.
 	records map[string]map[string]struct{}
-	// walked avoids adding a server's records twice. It maps a server's ID to the catalog state
-	// from which its records were last added.
+	// walked maps a server's ID to the catalog state from which that server's records were last
+	// added to this set. It prevents the same records from being added twice.
 	walked map[string]*catalog.State
 }
 
@@ -52,8 +53,8 @@ func (t todo) add(kind, id string) {
 	t.records[kind][id] = struct{}{}
 }
 
-// changed adds to t the records that depend on the changed record r. It finds them through the
-// references in st.
+// changed adds the records that depend on the changed record r to the set of records to plan. It
+// finds them through the references in st.
 func (t todo) changed(st *catalog.State, r catalog.Ref) {
 	switch r.Kind {
 	case catalog.KindServer, catalog.KindLease:
@@ -134,8 +135,8 @@ func (t todo) volume(st *catalog.State, id string) {
 	for c := range st.CheckpointsWith(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())
 	}
-	// Add the base image only while it is being removed. An image can be the base of so many
-	// volumes that replanning it whenever one of them changes would be too expensive.
+	// Queue the volume's base image only if the image is being removed. An image can be the base of
+	// very many volumes, so planning it again whenever one of them changes would be too expensive.
 	if i := st.Images.Get(v.GetBase().GetImageId()); i.GetRemoving() {
 		t.add(catalog.KindImage, i.GetMeta().GetId())
 	}

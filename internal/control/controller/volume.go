@@ -44,15 +44,15 @@ func (p *Planner) volume(v *argonv1.Volume) {
 	})
 }
 
-// volumeSettled reports whether a volume clearly needs no action. It is a fast path that applies to
-// nearly all volumes of a server that was just lost. Without it, copying and comparing their
-// records would take half of the planning time after such a loss.
+// volumeSettled reports whether a volume clearly needs no action. This fast path matters after a
+// server is lost, when it applies to nearly all of that server's volumes. Without it, half of the
+// planning time would go to copying and comparing their records.
 func (p *Planner) volumeSettled(v *argonv1.Volume) bool {
 	return !v.GetRemoving() && v.GetTemporaryFor() == nil && len(v.GetSnapshots()) == 0 && p.driverOf(v).Settled(p.pass(), v) && !p.scrubDue(v)
 }
 
-// status deletes the status that a volume's primary reported, once the volume is no longer
-// attached.
+// status deletes a volume's status record once the volume is no longer attached. That record holds
+// the last report of the volume's primary.
 func (p *Planner) status(s *argonv1.VolumeStatus) {
 	volumeID := p.subject.ID
 	if v := p.st.Volumes.Get(volumeID); v.GetAttachment() == nil {
@@ -81,7 +81,8 @@ func (p *Planner) deleteVolume(v *argonv1.Volume) {
 	})
 }
 
-// pass returns the inputs for a store's planning methods.
+// pass returns the inputs that a storage driver needs to plan its volumes in the current controller
+// pass.
 func (p *Planner) pass() driver.Pass {
 	return driver.Pass{State: p.st, Now: p.now, Scheduler: scheduler{p}}
 }

@@ -240,8 +240,8 @@ func TestNewReplicasHaveNewIDs(t *testing.T) {
 	}
 }
 
-// The leader never empties a volume's in-sync set, and never changes that set at a time when only
-// the volume's primary is allowed to.
+// The leader must never empty a volume's in-sync set. It must also not change that set while only
+// the volume's primary is allowed to change it.
 func TestPlanKeepsTheInSyncSet(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers := []string{"a", "b", "c", "d", "e"}

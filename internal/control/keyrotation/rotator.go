@@ -91,9 +91,10 @@ func (m Rotator) reseal(ctx context.Context, c *argonv1.Cluster, secretID string
 	return err
 }
 
-// forgetSecretKey retires the former key once no secret is encrypted with it. catalog.Txn.SealedBy
-// prevents new values from being encrypted with that key. The cached view might not show the last
-// such value yet, so forgetSecretKey reads the secrets directly from etcd.
+// forgetSecretKey retires the former encryption key once no secret is encrypted with it. It reads
+// the secrets directly from etcd, because the cached view might not show the last value that was
+// encrypted with that key. No further such values can be written, because catalog.Txn.SealedBy
+// rejects them.
 func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	all, err := m.Store.Secrets.List(ctx)
 	if err != nil {
@@ -110,12 +111,12 @@ func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	return err
 }
 
-// appCALabel is the label under which the app CA's seed is encrypted. Changing it makes stored
-// seeds undecryptable.
+// appCALabel is the label that is used to encrypt the seed from which the CA for apps is derived.
+// If the label changed, stored seeds could no longer be decrypted.
 const appCALabel = "programs' authority"
 
-// AppCASeed returns the seed from which the app CA is derived. The seed survives key rotation,
-// because apps trust the CA for as long as they run.
+// AppCASeed returns the seed from which the CA for apps is derived. The seed stays the same when
+// the secret encryption key is rotated, because running apps keep trusting that CA.
 func AppCASeed(keys *secret.Keys, c *argonv1.Cluster) ([]byte, error) {
 	if c.GetAppsCa() != nil {
 		return keys.Unseal(c.GetAppsCa(), appCALabel)

@@ -49,7 +49,8 @@ func begin(t *testing.T, r Rotator) *argonv1.Cluster {
 	return c
 }
 
-// awaitCluster waits until the view shows a cluster record that satisfies done.
+// awaitCluster waits until the view shows a cluster record for which the "done" function returns
+// true.
 func awaitCluster(view *catalog.View, done func(*argonv1.Cluster) bool) *argonv1.Cluster {
 	for {
 		changed := view.Changed()
@@ -71,7 +72,8 @@ func TestRotation(t *testing.T) {
 	must(t, err)
 	running.Go(func() { _ = r.Run(t.Context()) })
 
-	// The first rotation derives the seed from the key, and the second reads it from the catalog.
+	// Rotate the key twice, to cover both sources of the app CA's seed. The first rotation derives
+	// the seed from the encryption key. The second reads the stored seed from the catalog.
 	for range 2 {
 		next := begin(t, r).GetNextSecretKeyId()
 		c := awaitCluster(r.View, func(c *argonv1.Cluster) bool { return slices.Contains(c.GetForgottenSecretKeyIds(), former) })
@@ -105,7 +107,7 @@ func TestKeyInUseIsNotRetired(t *testing.T) {
 	}
 }
 
-// The cluster keeps its key if the leader cannot get the next one.
+// The cluster keeps its current encryption key if the leader cannot obtain the new key.
 func TestNoSwitchToMissingKey(t *testing.T) {
 	r, key := newRotator(t)
 	c := begin(t, r)

@@ -15,10 +15,10 @@ import (
 // This file decides which servers hold the whole catalog (docs/decisions/0035).
 
 const (
-	// smallCluster is the cluster size up to which every server holds the whole catalog, because
-	// any of them may become the next voter.
+	// smallCluster is the largest cluster size at which every server holds the whole catalog. In
+	// such a small cluster, any server may become the next voter.
 	smallCluster = 5
-	// eligibilityInterval is how often a server checks whether it may lead.
+	// eligibilityInterval is how often a server checks whether it is eligible to become the leader.
 	eligibilityInterval = 500 * time.Millisecond
 )
 
@@ -36,7 +36,8 @@ type Member interface {
 // Candidate takes part in leader elections on behalf of one server.
 type Candidate struct {
 	Member Member
-	// Lead campaigns until ctx is done, and runs fn whenever this server is the leader.
+	// Lead takes part in leader elections until ctx is done, and runs fn whenever this server is
+	// the leader.
 	Lead func(ctx context.Context, fn func(context.Context) error) error
 	// SmallCluster overrides the size up to which every server holds the whole catalog. Zero selects
 	// the default.
@@ -65,15 +66,18 @@ func (c Candidate) potentialVoter(st *catalog.State) bool {
 	return own == nil || st.Servers.Len() <= small || role == argonv1.VoterRole_VOTER_ROLE_VOTER || role == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
-// mayLead reports whether this server may run in the leader election. A server with a replica of
-// the catalog may run even if the records do not list it as a voter, because the records of a
-// recovered cluster are out of date until it has a leader. A confined server is never allowed to
-// run, because it cannot read the whole catalog, even if it still has old etcd data.
+// mayLead reports whether this server is eligible in the leader election.
+//
+// A server that has a replica of the catalog is eligible even if the records do not list it as a
+// voter. This matters after a disaster recovery, when the records are out of date until there is a
+// leader. A confined server is never eligible, even if it still has old etcd data, because it
+// cannot read the whole catalog.
 func (c Candidate) mayLead(st *catalog.State) bool {
 	return !c.Member.Confined() && (c.potentialVoter(st) || c.Member.HasCatalogReplica())
 }
 
-// Run campaigns whenever this server may lead, and holds the whole catalog during that time.
+// Run takes part in the leader election whenever this server is eligible. During that time, it
+// makes the view hold the whole catalog.
 func (c Candidate) Run(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	for ctx.Err() == nil {
 		if !c.mayLead(view.State()) {
@@ -87,7 +91,7 @@ func (c Candidate) Run(ctx context.Context, view *catalog.View, fn func(context.
 	return nil
 }
 
-// leadUntil campaigns until the server may no longer lead.
+// leadUntil takes part in the leader election until this server is no longer eligible.
 func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup

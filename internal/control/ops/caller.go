@@ -7,7 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// Server returns the server that makes or forwards the call, or nil.
+// Server returns the identity of the server that made or forwarded the call, or nil if no server
+// did.
 func (c Caller) Server() *Caller {
 	if c.Kind == Server {
 		return &c
@@ -20,7 +21,8 @@ type Caller struct {
 	Kind CallerKind
 	// ID is the server's ID or the client certificate's name.
 	ID string
-	// Serial is the serial number of the server or client certificate, in the format of its record.
+	// Serial is the serial number of the caller's server or client certificate, in the format that
+	// catalog records use.
 	Serial string
 	// Expires is the certificate's expiry time.
 	Expires time.Time
@@ -44,8 +46,8 @@ const (
 	Client
 	// Monitor is a caller with a metrics-only client certificate.
 	Monitor
-	// Server is a caller with a server certificate of this cluster. The server's record determines
-	// whether the certificate is still accepted.
+	// Server is a caller with a server certificate of this cluster. That certificate is accepted
+	// only as long as the server's catalog record allows it.
 	Server
 )
 
@@ -56,7 +58,8 @@ func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// CallerFrom returns the caller of an operation. Its kind is Anonymous if the context has none.
+// CallerFrom returns the caller that is stored in the context. If the context has no caller, the
+// result has the kind Anonymous.
 func CallerFrom(ctx context.Context) Caller {
 	c, _ := ctx.Value(callerKey{}).(Caller)
 	return c

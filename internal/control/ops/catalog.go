@@ -42,10 +42,10 @@ func QuorumError(ctx context.Context, err error) error {
 		Suggest(Remedy(ActionShow, "cluster", ""), Remedy(ActionRecover, "cluster", ""))
 }
 
-// Update calls the plan function to build a transaction, and commits it. If the records in the
-// transaction have changed in the meantime, it calls the function again. The function must also add
-// to the transaction any record that it only reads but depends on, so that a concurrent change to
-// that record is detected.
+// Update calls the "plan" function to build a transaction, and commits it. If any record in the
+// transaction has changed in the meantime, Update calls the function again. Only changes to records
+// in the transaction are detected. The function must therefore also add any record that it depends
+// on but does not change.
 func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) error {
 	for range maxUpdateAttempts {
 		st, err := p.CurrentState(ctx)
@@ -78,7 +78,7 @@ func (p *Parts) UpdateAndRead(ctx context.Context, plan func(st *catalog.State, 
 	return p.CurrentState(ctx)
 }
 
-// Await waits until the done function returns true for a catalog state. The first state that it
+// Await waits until the "done" function returns true for a catalog state. The first state that it
 // checks includes the changes that the current API call has already made.
 func (p *Parts) Await(ctx context.Context, done func(*catalog.State) bool) (*catalog.State, error) {
 	st, err := p.CurrentState(ctx)

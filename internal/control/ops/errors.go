@@ -49,7 +49,8 @@ const (
 	ReasonInternal      = argonv1.ErrorReason_ERROR_REASON_INTERNAL
 )
 
-// sentinels maps errors to reason codes that apply regardless of where the error arose.
+// sentinels maps sentinel errors to API reason codes. Each mapping applies regardless of where the
+// error arose.
 var sentinels = []struct {
 	err    error
 	reason argonv1.ErrorReason
@@ -77,9 +78,9 @@ type Resource struct{ Kind, Name string }
 
 func (r Resource) String() string { return r.Kind + " " + r.Name }
 
-// Errorf returns an error with a message formatted by fmt.Errorf. The first Resource among the
-// arguments, if any, becomes the error's object. The error inherits the remedies of any errors
-// among the arguments.
+// Errorf returns an error with a message formatted by fmt.Errorf. If an argument is a Resource, the
+// first such argument becomes the object that the error is about. If an argument is an error, its
+// suggested actions (remedies) are copied to the new error.
 func Errorf(reason argonv1.ErrorReason, format string, args ...any) *Error {
 	detail := &argonv1.ErrorDetail{Reason: reason}
 	for _, arg := range args {
@@ -117,7 +118,8 @@ type Error struct {
 	Detail *argonv1.ErrorDetail
 	// Err has the message.
 	Err error
-	// Transport is the transport's original error if this one came from a stream or a peer.
+	// Transport is the original error from the RPC transport. It is set if this Error came from a
+	// stream or from another server.
 	Transport error
 	// Remote is set if a peer returned the error, and unset if it arose on this server.
 	Remote bool

@@ -37,14 +37,15 @@ func CopyResponses[M any](there PeerResponses[M], err error, send func(*M) error
 	return there.Err()
 }
 
-// HasNoAgent reports whether err means that no guest agent was reachable, so no request was sent to
-// the guest.
+// HasNoAgent reports whether err means that no guest agent was reachable. In that case, no request
+// was sent to the guest.
 func HasNoAgent(err error) bool {
 	return errors.Is(err, hypervisor.ErrNoAgent) || errors.Is(err, fs.ErrNotExist)
 }
 
-// RemoteServer returns the named server, or nil if the name is empty or is this server's.
-// It rejects a forwarded call that reached the wrong server.
+// RemoteServer returns the record of the named server. It returns nil if the name is empty or is
+// the local server's name. It returns an error if the call was forwarded and has reached the wrong
+// server.
 func (p *Parts) RemoteServer(ctx context.Context, name string) (*argonv1.Server, error) {
 	if name == "" {
 		return nil, nil

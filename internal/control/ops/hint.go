@@ -5,7 +5,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// PlainHints returns a hint without remedies for each text.
+// PlainHints wraps each text in a Hint message that has no suggested actions.
 func PlainHints(texts []string) (hints []*argonv1.Hint) {
 	for _, text := range texts {
 		hints = append(hints, record.Hint(text))
@@ -21,7 +21,7 @@ func Texts(hints []*argonv1.Hint) (texts []string) {
 	return texts
 }
 
-// Actionable returns the hints that have remedies. It skips nil hints.
+// Actionable returns the hints that include suggested actions (remedies). It skips nil hints.
 func Actionable(hints ...*argonv1.Hint) (kept []*argonv1.Hint) {
 	for _, h := range hints {
 		if len(h.GetRemedies()) > 0 {

@@ -12,9 +12,9 @@ import (
 // server to keep all labels in memory.
 const MaxLabels = 32
 
-// SetLabels deletes from a record the labels whose keys are listed in the remove argument, and then
-// adds the labels in the set argument. An added label no longer counts as inherited, even if its
-// value is unchanged.
+// SetLabels updates a record's labels. It first deletes the keys listed in the "remove" argument,
+// and then adds the labels in the "set" argument. An added label no longer counts as inherited from
+// a clone's source, even if its value is unchanged.
 func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []string) error {
 	if len(set)+len(remove) == 0 {
 		return nil
@@ -43,8 +43,9 @@ func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []
 	return nil
 }
 
-// InheritLabels gives a new record the labels of its source, so that the same firewall rules select
-// both. It marks the labels as inherited, so that they do not cause the record to be pruned.
+// InheritLabels copies the labels of a source record to its new clone, so that the same firewall
+// rules apply to the clone. It marks the labels as inherited, so that `argon apply` does not prune
+// the clone because of them.
 func InheritLabels(meta, source *argonv1.Meta) {
 	meta.Labels = maps.Clone(source.GetLabels())
 	meta.InheritedLabels = slices.Sorted(maps.Keys(source.GetLabels()))

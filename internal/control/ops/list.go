@@ -27,8 +27,8 @@ type pageRequest interface {
 	GetPageToken() string
 }
 
-// Page returns one page of the items that the wanted function accepts. The from function iterates
-// over the items, starting at a given key.
+// Page returns one page of items. The "from" function iterates over the items, starting at a given
+// key. Only items for which the "wanted" function returns true are included.
 func Page[T any](req pageRequest, from func(key string) iter.Seq2[string, T], wanted func(T) bool) (list []T, next string, err error) {
 	after, err := ReadToken(req.GetPageToken())
 	if err != nil {
@@ -57,8 +57,8 @@ func ReadToken(token string) (key string, err error) {
 	return string(b), nil
 }
 
-// ByNames returns a source for Page that yields the records whose names start with prefix, in name
-// order.
+// ByNames returns an iterator function to pass to Page. It yields the records whose names start
+// with prefix, in name order.
 func ByNames[R interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[R], prefix string) func(string) iter.Seq2[string, R] {
 	return func(from string) iter.Seq2[string, R] {
 		return func(yield func(string, R) bool) {
@@ -71,7 +71,8 @@ func ByNames[R interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[R]
 	}
 }
 
-// FromSlice returns a source for Page that yields the elements of a small slice in key order.
+// FromSlice returns an iterator function to pass to Page. It yields the elements of a small slice
+// in key order.
 func FromSlice[T any](list []T, key func(T) string) func(string) iter.Seq2[string, T] {
 	list = slices.SortedStableFunc(slices.Values(list), func(a, b T) int { return cmp.Compare(key(a), key(b)) })
 	return func(string) iter.Seq2[string, T] {

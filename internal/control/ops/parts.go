@@ -25,8 +25,8 @@ import (
 type Local interface {
 	// Condition returns the server's membership state and a one-line description of it.
 	Condition() (state argonv1.ClusterState, detail string)
-	// Parts returns the components of a cluster member, or nil until the catalog has first been
-	// read.
+	// Parts returns the components that this server runs as a cluster member. It returns nil until
+	// the server has read the catalog for the first time.
 	Parts() *Parts
 	// Init and Join configure this server. They fail if it is already configured.
 	Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error)
@@ -134,8 +134,8 @@ type Volumes interface {
 	OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (SnapshotView, error)
 }
 
-// SnapshotView is a snapshot as stored by one replica. If the snapshot is removed, the view may
-// become invalid before it is closed.
+// SnapshotView provides access to a snapshot as one replica stores it. If the snapshot is removed,
+// an open SnapshotView may become invalid.
 type SnapshotView interface {
 	stream.Snapshot
 	Close() error
@@ -168,8 +168,8 @@ type ReplicaState struct {
 type Consoles interface {
 	// Open returns fs.ErrNotExist if the machine has no guest on this server.
 	Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error)
-	// LastOutput returns the final console output of the machine's most recent guest on this
-	// server. It returns fs.ErrNotExist if there was no such guest.
+	// LastOutput returns the final console output from the machine's most recent run on this
+	// server. It returns fs.ErrNotExist if the machine has not run here.
 	LastOutput(machineID string) ([]byte, error)
 }
 

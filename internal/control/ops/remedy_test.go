@@ -30,9 +30,9 @@ var adviceSources = []string{
 	"machineops/verbs.go", "serverops/disk_add.go", "supportops/bundle.go",
 }
 
-// TestErrorsNameNoCommand checks that no string in the operations and their handlers names a CLI
-// command. Files listed in adviceSources may name commands in advice, so there it checks only the
-// arguments of error constructors.
+// TestErrorsNameNoCommand checks that no string in the operations or their handlers mentions a CLI
+// command. The files listed in adviceSources are allowed to mention commands in advice to the user.
+// In those files, the test checks only the arguments of error constructors.
 func TestErrorsNameNoCommand(t *testing.T) {
 	command := regexp.MustCompile(`\bargon [a-z%]`)
 	constructors := []string{"Errorf", "Invalidf", "New", "NewError", "WithMessage"}

@@ -9,8 +9,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// This file implements the safety checks for removals: deletion protection, and the caller's
-// confirmation when a removal would also destroy data that the request does not name.
+// This file implements two safety checks for removals. The first enforces deletion protection. The
+// second requires the caller's confirmation if a removal would also destroy data that the request
+// does not name.
 
 // lossesInMessage is the maximum number of destroyed objects that an error message lists. The
 // error's detail lists all of them.

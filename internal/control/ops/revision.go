@@ -11,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file implements optimistic concurrency control. A request carries the revision that the
-// caller read, and a conflict error names the caller that changed the record first. Only API
-// requests count as changes. The cluster's own updates, such as a machine's status, never cause a
-// conflict.
+// This file implements optimistic concurrency control. A request carries the revision of the record
+// that the client read. If another client has changed the record since, the request fails with a
+// conflict error that identifies that client. Only API requests count as changes. The cluster's own
+// updates, such as to a machine's status, never cause a conflict.
 
 // RecordRequest is a request that names one record and the revision that the caller last read.
 type RecordRequest interface {

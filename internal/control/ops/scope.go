@@ -29,7 +29,8 @@ type Scope struct {
 	ConfinedTo string
 }
 
-// CallerScope returns the caller's scope. A server that was removed during the call counts as confined.
+// CallerScope returns the set of objects that the caller is allowed to see. If the caller is a
+// server that was removed during the call, it is treated as a confined server.
 func CallerScope(ctx context.Context, st *catalog.State) Scope {
 	if from := CallerFrom(ctx).Server(); from != nil {
 		if s := st.Servers.Get(from.ID); s == nil || record.Confined(s) {
@@ -52,8 +53,8 @@ func (s Scope) HasMachine(m *argonv1.Machine) bool {
 // volumes that it has attached or stores a replica of.
 func (s Scope) HasVolume(v *argonv1.Volume) bool { return !s.Confined() || IsVolumeOn(v, s.ConfinedTo) }
 
-// hasImage reports whether the caller may see the image. A confined server may see an image only if
-// it is assigned a copy of the image or needs the image for a container.
+// hasImage reports whether the caller is allowed to see the image. A confined server is allowed to
+// see an image only if the server is assigned to store a copy, or needs the image for a container.
 func (s Scope) hasImage(i *argonv1.Image) bool {
 	if !s.Confined() || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == s.ConfinedTo }) {
 		return true
@@ -106,8 +107,8 @@ func (s Scope) RedactServers(servers ...*argonv1.ServerView) {
 	}
 }
 
-// RedactStatus removes text that could reveal the name of an object outside the scope. Warnings are
-// replaced with their count.
+// RedactStatus removes from the cluster status any text that could name an object that the caller
+// is not allowed to see. The warnings are replaced with the number of warnings.
 func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 	if !s.Confined() {
 		return

@@ -13,9 +13,9 @@ type affinityGroup struct {
 	on []int32
 }
 
-// antiAffinityKey and affinityKey return the key of the anti-affinity or affinity group that a
-// machine's spec names. They add a prefix, which distinguishes these keys from the only other kind
-// of group key, an app ID.
+// antiAffinityKey and affinityKey return the map key for the anti-affinity or affinity group with
+// the given name. The instances of an app also form a group, whose key is the app's ID. These
+// functions add a prefix to the name, so that it cannot collide with an app ID.
 func antiAffinityKey(word string) string { return prefixed("anti-affinity/", word) }
 func affinityKey(word string) string     { return prefixed("affinity/", word) }
 
@@ -77,9 +77,9 @@ func (l *Ledger) without(t *chooser) (back func()) {
 	return func() { count(1) }
 }
 
-// RanksWorse reports whether the first server is a worse place for a workload than the second. It
-// compares only anti-affinity, affinity, and whether the servers have the bridges through which the
-// workload is reached.
+// RanksWorse reports whether the first server is a worse place for a workload than the second
+// server. It compares only anti-affinity, affinity, and whether each server has the network bridges
+// that carry external traffic to the workload.
 func (l *Ledger) RanksWorse(d Demand, there, here string) bool {
 	_ = l.candidates()
 	d.Volumes = nil

@@ -79,9 +79,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	return must, only, nil
 }
 
-// refusal is the key under which a failed placement is cached. It covers demands that specify only
-// resources and the kind of workload: if one such demand does not fit, the next identical one does
-// not fit either.
+// refusal is the key under which a failure to place a workload is cached. It is used only for a
+// Demand that specifies nothing but resources and the kind of workload. If such a Demand fits on no
+// server, an identical Demand does not fit either.
 type refusal struct {
 	Need
 	app, networks, kvm bool

@@ -34,11 +34,11 @@ type Demand struct {
 	// Networks is true if the workload is attached to a network. LANs lists its bridged networks.
 	Networks bool
 	LANs     []*argonv1.Bridged
-	// ExternalBridges lists the bridges through which the workload is reached. Servers that have
-	// them are preferred.
+	// ExternalBridges lists the network bridges that carry external traffic to the workload.
+	// Servers that have these bridges are preferred.
 	ExternalBridges []string
-	// Volumes lists the IDs of the workload's volumes. Servers with more of their data in sync are
-	// preferred. A local volume is available only on its own server.
+	// Volumes lists the IDs of the workload's volumes. Placement prefers the servers that hold more
+	// of this data in in-sync replicas. A local volume is available only on its own server.
 	Volumes []string
 	// IgnoreLocality ranks servers by load alone, regardless of where the volumes are.
 	IgnoreLocality bool
@@ -206,11 +206,12 @@ func (t *chooser) suits(c *candidate, must []condition) bool {
 type rank struct {
 	// lacks is the number of the workload's external bridges that the server does not have.
 	lacks int
-	// crowding measures how many members of the anti-affinity group are in or near the server's
-	// zone. The beside field counts the members on the server itself.
+	// crowding measures how many workloads of the same anti-affinity group are in or near the
+	// server's zone. The beside field counts the group's workloads on the server itself.
 	crowding uint64
 	beside   int32
-	// colocated counts the members of the affinity group on the server.
+	// colocated is the number of workloads on the server that belong to the same affinity group as
+	// the workload being placed.
 	colocated int32
 	// The near field is the total size in bytes of the workload's volumes that are stored on the
 	// server. The load field is the server's utilization with the workload on it.
@@ -331,7 +332,8 @@ func localVolumeError(st *catalog.State, v *argonv1.Volume) error {
 	return fmt.Errorf("disk %s is local to server %s", v.GetMeta().GetName(), cmp.Or(st.Servers.Get(home).GetMeta().GetName(), home))
 }
 
-// near returns the total size of the given volumes that each server has in sync.
+// near returns, for each server, the total size of the given volumes that have an in-sync replica
+// on that server.
 func (l *Ledger) near(volumeIDs []string) (list []nearby) {
 	for _, id := range volumeIDs {
 		v := l.st.Volumes.Get(id)

@@ -105,9 +105,9 @@ type DiskMove struct {
 }
 
 // NextDiskMove returns the replica move that best balances a server's disks. The move's Volume is
-// nil if the disks cannot be balanced further. The target disk always stays emptier than the source
-// was, so replicas never move back. The boolean result is false if no decision is possible yet,
-// because a replica on the server is in transition or has no usage data.
+// nil if the disks cannot be balanced further. After the move, the target disk is emptier than the
+// source disk was before it, so replicas never move back. The boolean result is false if no
+// decision is possible yet, because a replica on the server is changing state or has no usage data.
 func NextDiskMove(st *catalog.State, serverID string) (best DiskMove, known bool) {
 	s, usage := st.Servers.Get(serverID), st.Usage.Get(serverID)
 	var gain float64

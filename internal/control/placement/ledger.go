@@ -49,10 +49,10 @@ func NewLedger(st *catalog.State) *Ledger {
 // State returns the ledger's state, including the changes made through the ledger.
 func (l *Ledger) State() *catalog.State { return l.st }
 
-// Follow switches the ledger to a newer catalog state, and discards the changes made through the
-// ledger since the previous call. The iterator must yield the ID of every server that differs
-// between the previous state and the new one, either in its own record or in its machines, replicas
-// or images.
+// Follow switches the ledger to a newer catalog state. It discards the changes made through the
+// ledger since the previous call. The iterator must yield the ID of every server that changed
+// between the two states. A server counts as changed if its own record, or any of its machines,
+// replicas or images, differs.
 func (l *Ledger) Follow(st *catalog.State, changed iter.Seq[string]) {
 	l.st = st
 	for id := range changed {
@@ -174,10 +174,10 @@ type candidate struct {
 	// perCPU is the fraction of the server's CPU capacity, including overcommit, that one vCPU
 	// takes. perByte is the fraction of its memory that one byte takes.
 	perCPU, perByte float64
-	// These fields are fractions of the server's capacity, and each may exceed 1. The running field
-	// is the allocated CPUs, and ram is the allocated memory. The full field is the disk space that
-	// is used or about to be. The promised field is the disk space that would be used if all
-	// replicas grew to their full size.
+	// These fields are fractions of the server's capacity, and each may exceed 1. "running" is the
+	// allocated CPUs, and "ram" is the allocated memory. "full" is the disk space that is in use or
+	// about to be used. "promised" is the disk space that would be used if all replicas grew to
+	// their full size.
 	running, ram, full, promised float64
 }
 
@@ -215,7 +215,7 @@ func (l *Ledger) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(l.all, id, func(c candidate, id string) int { return cmp.Compare(c.id(), id) })
 }
 
-// refresh recomputes a server's candidate.
+// refresh recomputes the cached placement data (the candidate struct) of one server.
 func (l *Ledger) refresh(id string, p part) {
 	i, listed := l.search(id)
 	switch there := l.st.Servers.Has(id); {

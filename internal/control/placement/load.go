@@ -18,8 +18,8 @@ type Load struct {
 	Busy float64
 	// Resident and Network are the last reported memory and NIC usage of the server's workloads.
 	Resident, Network float64
-	// Disk is the space that is used or about to be. Promised is the space that the server's
-	// replicas may grow to, which can exceed its capacity.
+	// Disk is the disk space that is in use or about to be used. Promised is the space that the
+	// server's replicas would use at their full size, and can exceed the server's capacity.
 	Disk, Promised float64
 }
 

@@ -6,16 +6,16 @@ import (
 )
 
 // Margin proves, without simulating placement, that the remaining servers have capacity for the
-// workloads of failed servers. It exists because simulating the failure of every pair of a hundred
-// servers would take minutes.
+// workloads of failed servers. Simulating the failure of every pair of a hundred servers would take
+// minutes.
 //
-// A displaced workload fails to fit only if, on every eligible server, other displaced workloads
-// have first consumed so much memory or so many CPUs that too little is left. If all displaced
-// workloads together are too small to do that, the workload fits regardless of the placement order.
+// The proof considers each workload that must restart elsewhere. Such a workload fails to fit only
+// if the other restarting workloads first use up the memory or the CPUs of every eligible server.
+// If those workloads together are too small to do that, the workload fits in any placement order.
 type Margin struct {
 	ledger *Ledger
-	// kinds holds one representative demand per equivalence class. Demands are equivalent if the
-	// same servers satisfy them.
+	// kinds holds one representative Demand for each class of workloads. Two workloads are in the
+	// same class if the same servers are eligible to run them.
 	kinds map[kindOfDemand]Demand
 	// cpus and memory hold, for each server, the resources that its workloads would need on other
 	// servers if it failed. They are indexed like the ledger's list of servers.
@@ -90,11 +90,12 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			return false
 		}
 		t := &chooser{Demand: &d, memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes}, at: -1}
-		// Check that the other displaced workloads cannot crowd this one out of every server. For
-		// each server, compute what it would take to leave no room there: a fraction of all
-		// displaced CPUs or of all displaced memory, whichever fraction is smaller. The other
-		// workloads have at most all the CPUs plus all the memory to spend, a total of 2. The
-		// demand is therefore certain to fit if the fractions add up to more than 2.
+		// Check that the other workloads from the failed servers cannot fill every server and leave
+		// no room for this workload. The cost of filling a server is the fraction of those
+		// workloads' total CPUs, or of their total memory, that it would take, whichever is
+		// smaller. Together the workloads can spend at most 2: all their CPUs plus all their
+		// memory. If the costs of all servers add up to more than 2, this workload is certain to
+		// fit.
 		_, parts := sums(func(i int) float64 {
 			c := &m.ledger.all[i]
 			if !t.fits(c, must) {

@@ -15,7 +15,7 @@ const (
 	gib = 1 << 30
 )
 
-// fixture is a cluster described by a test. Names double as IDs.
+// fixture is the cluster state for a test. Each object's name is also its ID.
 type fixture struct{ *catalog.State }
 
 func newFixture() fixture {

@@ -27,8 +27,9 @@ type Replicas struct {
 	// SizeBytes is the volume's size. A replica's layers are sparse files of that size, which not
 	// every file system supports.
 	SizeBytes uint64
-	// Near lists the servers that already have the replica's base; they are the first choice.
-	// Coming lists the servers that are still receiving the base; they are the second choice.
+	// Near lists the servers that already have the volume's base image or snapshot. Placement
+	// prefers these servers. Coming lists the servers that are still receiving the base, which are
+	// the second choice.
 	Near, Coming []string
 	// OnlyNear restricts placement to the servers in Near.
 	OnlyNear bool
@@ -39,8 +40,8 @@ type Replicas struct {
 	// delete its replica of the volume.
 	Never []string
 	// Storage constrains the servers and disks for the replicas. OnlyMain restricts the replicas to
-	// the main disk. Image means that the request is for image copies, which are stored on the main
-	// disk even if that disk accepts no replicas.
+	// each server's main disk. The Image field is set if the request places image copies instead of
+	// replicas. Image copies are stored on the main disk even if that disk accepts no replicas.
 	Storage         *argonv1.Storage
 	OnlyMain, Image bool
 }
@@ -155,8 +156,9 @@ func (p *replicaChooser) fits(c *candidate, i int) bool {
 }
 
 // hasDisk reports whether the server has a suitable disk with enough space. Data that is still to
-// be copied to the server counts against each of its disks, because the server may not have chosen
-// a disk for that data yet. A replica rebuild therefore waits rather than risk filling a disk.
+// be copied to the server counts against each of its disks, because the server might not have
+// chosen a disk for that data yet. This is conservative: a replica rebuild waits rather than risk
+// filling a disk.
 func (p *replicaChooser) hasDisk(c *candidate) bool {
 	return record.AnyDisk(c.server, func(d *argonv1.Disk) bool {
 		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasFreeSpace(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.incoming+p.minFreeBytes()))
@@ -172,9 +174,9 @@ func (r *Replicas) suits(d *argonv1.Disk) bool {
 	return record.AcceptsReplicas(d, r.Storage) && (main || !r.OnlyMain)
 }
 
-// best returns the index of the best server for the next replica, or -1 if there is none. Greedily
-// choosing the emptiest zone maximizes the number of zones, because choosing a server never changes
-// what another zone can offer.
+// best returns the index of the best server for the next replica, or -1 if there is none. It
+// greedily chooses the zone with the fewest replicas of the volume. That maximizes the number of
+// zones used, because a choice in one zone does not affect the servers available in other zones.
 func (p *replicaChooser) best(all []candidate) int {
 	least := math.Inf(1) // least is the lowest provisioned fraction among the servers that fit.
 	for i := range all {
@@ -199,9 +201,10 @@ func (p *replicaChooser) best(all []candidate) int {
 	return best
 }
 
-// crowdedBy is the threshold above which a server counts as crowded: its provisioned fraction of
-// disk space exceeds that of the least provisioned server by more than crowdedBy. Placement prefers
-// an uncrowded server even if the volume's base must be copied there.
+// crowdedBy is the threshold at which a server counts as crowded. Servers are compared by the
+// fraction of their disk space that is provisioned. A server is crowded if its fraction exceeds the
+// lowest fraction by more than crowdedBy. Placement prefers an uncrowded server even if the
+// volume's base must be copied there.
 const crowdedBy = 0.1
 
 // baseDistance ranks a server by whether it has the replica's base, is receiving it, or lacks it.
@@ -281,7 +284,7 @@ func shortfallError(all []candidate, want Replicas, found int) error {
 	return fmt.Errorf("%w; the disk of %s failed", err, strings.Join(names, ", "))
 }
 
-// missing returns an error that names the resource that the eligible servers lack.
+// missing returns an error that says which resource is insufficient on the eligible servers.
 func (want Replicas) missing(open []*candidate, found int) error {
 	total := len(want.Stay) + want.Count
 	switch {

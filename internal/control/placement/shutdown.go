@@ -48,13 +48,15 @@ type shutdownCheck struct {
 	serverID string
 }
 
-// staysUp reports whether a server is expected to run while the checked server is off.
+// staysUp reports whether the server with the given ID is expected to keep running during the
+// planned shutdown of another server.
 func (c shutdownCheck) staysUp(id string) bool {
 	s := c.st.Servers.Get(id)
 	return id != c.serverID && s != nil && s.GetDrain() == nil && Alive(c.st, id)
 }
 
-// losesQuorum reports whether the checked server is one of the voters and too few of the others stay up.
+// losesQuorum reports whether shutting down the server would lose quorum: the server is one of the
+// given voters, and too few of the other voters keep running.
 func (c shutdownCheck) losesQuorum(voters []string) bool {
 	up := slices.DeleteFunc(slices.Clone(voters), func(id string) bool { return !c.staysUp(id) })
 	return slices.Contains(voters, c.serverID) && len(up) <= len(voters)/2
@@ -68,8 +70,8 @@ func (c shutdownCheck) quorum() []ShutdownRisk {
 	case c.losesQuorum(catalogVoters):
 		return []ShutdownRisk{{Text: "quorum depends on this server, and all workloads stop without quorum: " + c.quorumAdvice(catalogVoters)}}
 	case c.losesQuorum(appVoters):
-		// This risk is temporary, because the membership of the etcd that stores app data is
-		// updated to match that of the catalog's etcd.
+		// This risk is temporary, because the app etcd's member list is automatically updated to
+		// match the catalog's voters.
 		return []ShutdownRisk{{Text: "the quorum of the app etcd depends on this server until its membership is updated", Temporary: true}}
 	}
 	return nil

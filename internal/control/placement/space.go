@@ -15,9 +15,9 @@ import (
 // It lets existing volumes grow while an operator adds capacity.
 func Reserve(diskBytes uint64) uint64 { return min(diskBytes/20, 32<<30) }
 
-// CopyBytes estimates the space that a new replica of a volume uses after a full copy. That is the
-// usage of the fullest in-sync replica, including its snapshots (docs/decisions/0013) and the data
-// that it reads from its base.
+// CopyBytes estimates the disk space that a new replica of a volume uses after a full copy. The
+// estimate is the space used by the largest in-sync replica. It includes that replica's snapshots
+// (docs/decisions/0013) and the data that the replica reads from its base.
 func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
 	if v.GetEpoch() == 0 {
 		return 0 // The replica is created empty, or reads from its base.

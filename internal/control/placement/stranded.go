@@ -30,9 +30,10 @@ func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume
 	return slices.DeleteFunc(here, trial.move)
 }
 
-// moveSimulation simulates replica moves, completing each one before it starts the next. The data
-// of an unfinished move would count against every disk of the target server, so two disks that each
-// had space for half the data would both appear full.
+// moveSimulation simulates replica moves, and completes each move before it starts the next.
+// Overlapping moves would give false results, because the data of an unfinished move counts against
+// every disk of the target server. Two disks that each had space for half the data would then both
+// appear full.
 type moveSimulation struct {
 	*Ledger
 	// cloned is the set of servers whose record and usage data have been copied, so that the

@@ -90,9 +90,9 @@ func NewLedgers(view *catalog.View) *Ledgers { return &Ledgers{feed: view.Feed()
 // Close stops following the view.
 func (l *Ledgers) Close() { l.feed.Close() }
 
-// Of returns a ledger that starts from st. st must come from the catalog view that was passed to
-// NewLedgers, or be derived from such a state. The servers' free capacity reflects the view's
-// latest state, which may be newer than st.
+// Of returns a ledger for st. The state st must come from the catalog view that was passed to
+// NewLedgers, or be derived from a state that did. The ledger takes the servers' free capacity from
+// the view's latest state, which may be newer than st.
 func (l *Ledgers) Of(st *catalog.State) *Ledger {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -40,11 +40,11 @@ func (z *zones) clone() *zones {
 	return &zones{numbers: maps.Clone(z.numbers), within: slices.Clone(z.within)}
 }
 
-// spread counts, per zone, the members of a set that should be spread across zones.
+// spread counts, per zone, the replicas or workloads that should be spread across zones.
 type spread struct {
 	zones *zones
-	// The total field counts the members in each zone, including its subzones. The direct field
-	// counts only the members in the zone itself.
+	// The total field counts the replicas or workloads in each zone, including its subzones. The
+	// direct field is the same count without the subzones.
 	total, direct []int32
 }
 
@@ -59,8 +59,9 @@ func (s *spread) add(zone int32, n int32) {
 	s.direct[zone] += n
 }
 
-// crowding returns a score of how many members already share a zone and its enclosing zones. It
-// equals record.Crowding, but does not iterate over all members.
+// crowding returns a score for how many of the counted replicas or workloads are already in the
+// given zone or in its enclosing zones. The result equals that of record.Crowding, but is computed
+// from per-zone counts.
 func (s *spread) crowding(zone int32) (sum uint64) {
 	path := s.zones.within[zone]
 	for i := range record.NestedZones {

@@ -57,9 +57,9 @@ func (w *walk) noSharedNetwork(to *argonv1.Machine) bool {
 	return w.stop("%s and %s share no network", from, name)
 }
 
-// egress traces the packet out of the sender's first interface that is not isolated. The arguments
-// are the sender's server and the destination server. The latter is nil if the destination is not a
-// server.
+// egress traces the packet as it leaves through the sender's first non-isolated interface. The
+// first argument is the sender's server. The second is the destination server, or nil if the
+// destination is not a server.
 func (w *walk) egress(on, to *argonv1.Server) bool {
 	places := w.attachments(w.From)
 	for _, p := range places {

@@ -26,7 +26,7 @@ type Query struct {
 	// Port is the destination port, TCP unless UDP is set. Zero means a ping.
 	Port uint16
 	UDP  bool
-	// Route looks up the route to an address on the sender's server.
+	// Route asks the sender's server for its route to an address.
 	Route func(to netip.Addr) Route
 }
 
@@ -48,7 +48,8 @@ type Path struct {
 	Hops []string
 	// Stopped is the reason why the packet is dropped, or "" if it is delivered.
 	Stopped string
-	// Remedy may help the packet to be delivered. It is nil if none applies.
+	// Remedy is a suggested fix that may allow the packet to be delivered. It is nil if there is no
+	// suggestion.
 	Remedy *argonv1.Remedy
 }
 
@@ -82,7 +83,8 @@ func (w *walk) stop(format string, args ...any) bool {
 	return false
 }
 
-// suggest records the remedy for the stop that follows.
+// suggest records a suggested fix for a dropped packet. It is called just before the trace is
+// stopped.
 func (w *walk) suggest(action argonv1.RemedyAction, kind, name, argument string) {
 	w.path.Remedy = &argonv1.Remedy{Action: action, Kind: kind, Name: name, Argument: argument}
 }

@@ -233,7 +233,7 @@ func TestFind(t *testing.T) {
 	}
 }
 
-// describeStop returns the reason for a drop, followed by its remedy.
+// describeStop returns the reason why the packet was dropped, followed by the suggested fix.
 func describeStop(way Path) string {
 	if way.Remedy == nil {
 		return way.Stopped

@@ -12,9 +12,9 @@ import (
 
 // This file traces packets to destinations in the sender's own network.
 
-// within traces the packet if its destination is in the sender's network, given by p. The first
-// result reports whether the destination is in that network. The second is false if the packet is
-// dropped.
+// within traces a packet whose destination is in the same network as the sender's attachment p. The
+// first result reports whether the destination is in that network. The second result is false if
+// the packet is dropped.
 func (w *walk) within(p attachment) (found, continues bool) {
 	a, to := w.To.Address, w.To.Machine
 	if a.IsValid() {

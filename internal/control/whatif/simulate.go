@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/controller"
 )
 
-// MaxServers limits both the number of servers that one simulation can add and the number of
-// servers and zones whose failure it can be asked to simulate.
+// MaxServers is the maximum number of servers that one simulation can add. It is also the maximum
+// number of servers and zones that a request can list as failed.
 const MaxServers = 5000
 
 // UnknownError reports that a request names a server or zone that does not exist.

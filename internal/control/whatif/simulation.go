@@ -43,7 +43,8 @@ func NewSimulation(st *catalog.State, now time.Time) *Simulation {
 		p.State.Cluster.Settings = &argonv1.Settings{}
 	}
 	p.State.Cluster.Settings.ScrubOff = true // there are no disks to scrub
-	// Backdate the observation, so that no server counts as recently joined.
+	// Pretend that the controller first saw these servers an hour ago, so that no server counts as
+	// recently joined.
 	p.seen = controller.Observation{}.Observe(st, now.Add(-time.Hour))
 	return p
 }
@@ -95,7 +96,8 @@ func (p *Simulation) settle(ctx context.Context, quiet, most time.Duration) {
 
 const idleStep = 10 * time.Second
 
-// plan applies one plan and reports whether it changed anything.
+// plan runs one pass of the controller and applies the result. It reports whether any record
+// changed.
 func (p *Simulation) plan() (any bool) {
 	p.seen = p.seen.Observe(p.State, p.now)
 	began := time.Now()

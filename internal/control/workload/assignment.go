@@ -57,8 +57,8 @@ func RequestMigration(a *argonv1.Assignment, id, toServerID string, now time.Tim
 }
 
 // EndMigration aborts the pending migration, if any, and records the reason. The workload stays on
-// its source server, and the destination is expected to discard its copy. The server argument is
-// the source server, and is nil if that server's record no longer exists.
+// its source server, and the destination server is expected to discard its copy of the workload.
+// The second argument is the source server's record, or nil if that record no longer exists.
 func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, why string) {
 	order := a.GetMigration()
 	if order == nil {

@@ -33,9 +33,9 @@ type (
 	Workload struct {
 		Desired    Desired
 		Assignment *argonv1.Assignment
-		// Stopped is true if the workload has no server or its server reports that it is not
-		// running. Arrived is true if the workload has finished starting on its assigned server, or
-		// if its start there cannot make further progress.
+		// Stopped is true if the workload has no server, or if its server reports that the workload
+		// is not running. Arrived is true if the workload has finished starting on its assigned
+		// server, or if that start is stuck.
 		Stopped, Arrived bool
 	}
 	Server struct {

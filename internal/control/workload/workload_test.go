@@ -93,7 +93,8 @@ func TestRequestsAreCleared(t *testing.T) {
 	}
 }
 
-// A failed or canceled migration counts only for the drain during which it ran.
+// A failed or canceled migration affects only the drain during which the migration ran. Later
+// drains ignore it.
 func TestFailedDrainMigration(t *testing.T) {
 	drained := &argonv1.Server{Meta: &argonv1.Meta{Id: "a"}, Roles: record.AllRoles(), Drain: &argonv1.Drain{Since: timestamppb.New(noon)}}
 	end := func(cancelled bool) *argonv1.Assignment {

@@ -48,8 +48,8 @@ func ServerName(dir string) string {
 	return fmt.Sprintf("argon-%016x", h.Sum64())
 }
 
-// Dirs holds the directories of a Tree. Another process can pass them to Join to kill the tree's
-// processes.
+// Dirs holds the cgroup directories of a Tree. Another process can pass these directories to Join
+// in order to kill the tree's processes.
 type Dirs struct {
 	// V2 is empty if cgroup v2 is not used.
 	V2 string `json:"v2,omitempty"`
@@ -68,9 +68,9 @@ type Tree struct {
 	lock              *os.File
 }
 
-// Open creates the server's cgroup tree, or adopts one left by an earlier process. It kills any
-// processes left in the tree, because their supervisor is gone and nothing else would stop them
-// when the server's lease expires.
+// Open creates the server's cgroup tree, or takes over a tree that an earlier supervisor left
+// behind. It kills any processes that remain in the tree. Without their supervisor, nothing would
+// stop those processes when the server's lease expires.
 func Open(o Options) (*Tree, error) {
 	own, err := find(o)
 	if err != nil {
@@ -90,8 +90,8 @@ func Open(o Options) (*Tree, error) {
 	return t, nil
 }
 
-// Clean kills the processes and removes the cgroups left by the named server, which must be
-// permanently gone.
+// Clean kills the processes and removes the cgroups that the named server left on this host. That
+// server must have been stopped permanently.
 func Clean(name string) error {
 	own, err := find(Options{})
 	if err != nil {

@@ -235,8 +235,8 @@ func TestDestroy(t *testing.T) {
 	})
 }
 
-// Adopting or cleaning the tree of a dead supervisor kills its guests. A second supervisor with the
-// same name leaves a live tree alone.
+// Opening or cleaning the cgroup tree of a dead supervisor kills that supervisor's guests. If the
+// supervisor is still alive, a second supervisor with the same name does not touch the tree.
 func TestSweep(t *testing.T) {
 	forEachVersion(t, func(t *testing.T, without string) {
 		tree := open(t, without)

@@ -230,16 +230,17 @@ func ignoreNotExist(err error) error {
 	return err
 }
 
-// DevicesVariable names the environment variable that holds a tag, with which a process marks the
-// NBD devices that it attaches. Release uses the tag to find and detach those devices. A process
-// that lacks the variable must not attach NBD devices, because they would never be detached.
+// DevicesVariable is the name of an environment variable whose value is an owner tag. A process
+// marks each NBD device that it attaches with this tag. Release uses the tag to find and detach
+// those devices. A process without the variable must not attach NBD devices, because they would
+// never be detached.
 const DevicesVariable = "ARGON_DEVICES"
 
 // Devices returns the value for DevicesVariable, which is unique to this group on the host.
 func (g *Group) Devices() string { return filepath.Join(filepath.Base(g.tree.anyDir()), g.name) }
 
 // Release detaches the NBD devices of the group's processes. A killed process that is blocked on an
-// unresponsive device cannot exit until then.
+// unresponsive device cannot exit until the device is detached.
 func (g *Group) Release() error { return nbddevice.Release(g.Devices()) }
 
 const (

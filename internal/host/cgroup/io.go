@@ -9,10 +9,12 @@ import (
 )
 
 // A process that serves a block device must not share a memory limit with the processes that write
-// to the device, or they can deadlock: at the limit, the kernel makes each allocation wait for
-// writeback of the cgroup's dirty pages, and that writeback waits for the serving process. Each
-// Group can therefore have an I/O group, a sibling cgroup without a memory limit. The I/O group is
-// killed and removed together with the Group (docs/decisions/0043).
+// to the device. They could otherwise deadlock. At the memory limit, each allocation waits until
+// the cgroup's dirty pages are written back. That writeback needs the serving process, which is
+// itself waiting for memory.
+//
+// Each Group can therefore have an I/O group, a sibling cgroup without a memory limit. The I/O
+// group is killed and removed together with the Group (docs/decisions/0043).
 
 // IOVariable is the environment variable that gives a process the result of [Group.IODir].
 const IOVariable = "ARGON_IO_CGROUP"
@@ -33,10 +35,10 @@ func (g *Group) IODir() string {
 	return ""
 }
 
-// IOGroup moves the calling process between its Group and that Group's I/O group, a sibling cgroup
-// without a memory limit. It holds its files open, so it keeps working after the process loses
-// access to the cgroup file system. The methods of a nil IOGroup leave the process in its current
-// cgroup.
+// IOGroup moves the calling process between its own cgroup (a Group) and a sibling cgroup that has
+// no memory limit (the I/O group). An IOGroup holds the cgroup files open, so it keeps working
+// after the process loses access to the cgroup file system. The methods of a nil IOGroup leave the
+// process in its current cgroup.
 type IOGroup struct {
 	// The io field is the cgroup.procs file of the I/O group, and the home field is that of the
 	// process's own Group.
@@ -70,9 +72,9 @@ func (g *IOGroup) Enter() error {
 	return moveSelf(g.io)
 }
 
-// Start runs the callback with the calling process inside the I/O group, so that all memory of a
-// process that the callback starts is charged to that cgroup. The caller must not start other
-// processes at the same time.
+// Start moves the calling process into the I/O group while the callback runs. If the callback
+// starts a child process, all of the child's memory is therefore charged to the I/O group. The
+// caller must not start other processes at the same time.
 func (g *IOGroup) Start(start func() error) error {
 	if g == nil {
 		return start()

@@ -1,8 +1,8 @@
-// Package cork provides a connection layer between TCP and TLS that coalesces small writes into one
-// system call and distinguishes a truncated stream from a clean close.
+// Package cork provides a connection layer between TCP and TLS. The layer coalesces small writes
+// into one system call, and distinguishes a truncated stream from a clean close.
 //
-// The caller decides when to cork, because only it knows which writes form a batch (see packages
-// mirror and replica).
+// The caller decides when to start and stop buffering writes (Cork and Uncork), because only the
+// caller knows which writes form a batch. See packages mirror and replica.
 package cork
 
 import (
@@ -25,7 +25,8 @@ const bufferSize = 128 << 10
 type Conn struct {
 	net.Conn
 	in *bufio.Reader // TLS ensures that there is only one reader.
-	// handshake is the reader that Read uses until ReadAhead allocates the buffered reader.
+	// The handshake field is the reader that Read uses at first. Read switches to a buffered reader
+	// once ReadAhead has been called.
 	handshake io.Reader
 
 	mu      sync.Mutex

@@ -71,10 +71,12 @@ type Options struct {
 	root string
 }
 
-// Run installs the running binary and starts it as a service. It requires root. Run is idempotent,
-// so it can be repeated after a failure or with a newer binary, which takes over while machines
-// keep running. The boolean result reports whether the service is running. If systemd is not
-// running, as in a chroot, the service starts at the next boot.
+// Run installs the currently running executable and starts it as a service. It requires root. Run
+// is idempotent, so it can be repeated after a failure. It can also be repeated with a newer
+// executable, which replaces the running daemon without stopping machines.
+//
+// The boolean result reports whether the service is running. If systemd is not running, as in a
+// chroot, the service starts at the next boot.
 func Run(ctx context.Context, o Options) (started bool, err error) {
 	if os.Geteuid() != 0 {
 		return false, errors.New("install: root privileges required; use sudo")

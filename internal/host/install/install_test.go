@@ -43,8 +43,8 @@ func (h *host) install(witness bool) (started bool, calls string, err error) {
 	return started, string(text), errors.Join(err, readErr)
 }
 
-// A second run changes nothing and does not reload the daemon. A run that has to rewrite a file
-// does reload it.
+// A second installation changes nothing and does not reload the daemon. An installation that has to
+// rewrite a file does reload the daemon.
 func TestRunIsIdempotent(t *testing.T) {
 	h := newHost(t, "systemctl", "sysctl", "ip")
 	h.write("/run/systemd/system/booted", "")

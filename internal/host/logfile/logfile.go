@@ -26,7 +26,8 @@ const MaxBytes = 8 << 20
 // because logging must never block.
 const queueLength = 1024
 
-// Writer writes to both another writer and the log files. It is safe for concurrent use.
+// Writer copies each write to two destinations: the log files, and the io.Writer that was passed to
+// New. It is safe for concurrent use.
 type Writer struct {
 	out   io.Writer
 	dir   string

@@ -103,7 +103,7 @@ func TestSince(t *testing.T) {
 	}
 }
 
-// Following yields each line exactly once, even across rotations.
+// A reader that follows the log receives each line exactly once, even across rotations.
 func TestFollow(t *testing.T) {
 	dir := t.TempDir()
 	w := newWriter(dir, io.Discard, 50)

@@ -38,8 +38,9 @@ func Read(ctx context.Context, dir string, q Query, send func(line string) error
 	return ReadWithCursors(ctx, dir, q, func(Cursor) error { return nil }, func(text string, _ Cursor) error { return send(text) })
 }
 
-// ReadWithCursors is like Read but also provides cursors for Query.After. It passes the position
-// before the first line to onStart, and the position after each line to send.
+// ReadWithCursors is like Read, but also provides cursors for Query.After. The onStart callback
+// receives the position before the first line. The send callback receives each line and the
+// position after that line.
 func ReadWithCursors(ctx context.Context, dir string, q Query, onStart func(Cursor) error, send func(string, Cursor) error) error {
 	old, err := readLines(filepath.Join(dir, previous))
 	if err != nil {

@@ -5,10 +5,10 @@ import (
 	"regexp"
 )
 
-// urlSecrets matches a URL's credentials, query and fragment. The credentials pattern has two
-// alternatives. The second matches a password that contains an unescaped "/", "?" or "#", which can
-// appear when an error message quotes a mistyped URL. That alternative does not match a port
-// followed by a path.
+// urlSecrets matches a URL's credentials, query and fragment. The pattern for credentials has two
+// alternatives. The second alternative matches a password that contains an unescaped "/", "?" or
+// "#". Such a password can appear when an error message quotes a mistyped URL. The pattern does not
+// mistake a port followed by a path for a password.
 var urlSecrets = regexp.MustCompile(`(\w+://)(?:[^\s/?#"]*@|[^\s/:"\[]+:\d*[^\d\s/"][^\s"]*@)?([^\s?#"]*)(?:[?#](?:[^\s"\\]|\\[^"])*)?`)
 
 // joinToken matches a join token.

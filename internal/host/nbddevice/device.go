@@ -83,9 +83,9 @@ func (o *Devices) Connect(conn *os.File, size int64, flags uint16) (*Device, err
 	return d, nil
 }
 
-// hold opens the device and then sets the flag that disconnects it on its last close. The flag
-// cannot be set earlier: other processes briefly open each new device to probe it, and their close
-// would disconnect it.
+// hold opens the device, and then sets the flag that makes the kernel disconnect the device on its
+// last close. The flag cannot be set earlier, because other processes briefly open each new device
+// to probe it. The device would be disconnected when they closed it.
 func (d *Device) hold() (err error) {
 	if d.held, err = os.Open(d.Path()); err != nil {
 		return err
@@ -124,9 +124,9 @@ func (d *Device) Path() string { return path(d.number) }
 
 func path(number uint32) string { return fmt.Sprintf("/dev/nbd%d", number) }
 
-// Reconnect supplies a replacement connection. The kernel silently ignores it until it has noticed
-// that the previous connection is dead, so the caller must retry. Reconnect fails if Release or an
-// operator has disconnected the device.
+// Reconnect gives the device a replacement connection. The kernel silently ignores the new
+// connection until the kernel has noticed that the old one is dead, so the caller must retry.
+// Reconnect fails if Release or an operator has disconnected the device.
 func (d *Device) Reconnect(conn *os.File) error {
 	if err := growSendBuffer(conn); err != nil {
 		return err

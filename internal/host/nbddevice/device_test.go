@@ -26,8 +26,9 @@ type request struct {
 	attributes map[uint16][]byte
 }
 
-// simulatedKernel returns a Devices backed by a fake kernel, and the requests that it receives. The
-// fake fails each request with errno or, if errno is 0, replies with the index of a new device.
+// simulatedKernel returns a Devices backed by a fake kernel, and a list that collects the requests
+// sent to that kernel. The fake kernel fails each request with errno. If errno is 0, it instead
+// replies with the index of a new device.
 func simulatedKernel(t *testing.T, errno unix.Errno) (*Devices, *[]request) {
 	var requests []request
 	conn := genltest.Dial(func(m genetlink.Message, _ netlink.Message) ([]genetlink.Message, error) {

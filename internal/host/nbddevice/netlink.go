@@ -57,8 +57,8 @@ func openModule() (*module, error) {
 	return &module{conn, family.ID}, nil
 }
 
-// dialHost opens a netlink socket in the network namespace of PID 1, the only one in which the
-// module responds.
+// dialHost opens a netlink socket in the network namespace of PID 1. The nbd kernel module responds
+// only in that namespace.
 func dialHost() (conn *genetlink.Conn, err error) {
 	network, err := os.Open("/proc/1/ns/net")
 	if err != nil {

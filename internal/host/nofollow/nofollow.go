@@ -1,9 +1,10 @@
-// Package nofollow gives a privileged process access to files and sockets in a directory that a
-// workload can write, such as a machine's runtime directory.
+// Package nofollow gives a privileged process safe access to files and sockets in a directory that
+// a workload can write, such as a machine's runtime directory.
 //
-// Only the last element of a path may be under the workload's control. Use [os.Root] for deeper
-// paths. Each function opens that element once, without following a symlink, verifies the open
-// file, and then uses the descriptor only, so the workload gains nothing by swapping the name.
+// The workload must control only the last element of a path. Use [os.Root] for deeper paths. Each
+// function opens that element once without following symlinks, and verifies the open file. From
+// then on it uses only the descriptor, so the workload cannot redirect the access by replacing the
+// file.
 package nofollow
 
 import (

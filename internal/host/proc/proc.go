@@ -115,8 +115,8 @@ type Runner interface {
 	// Limit changes a process's CPU limits and leaves its memory limit unchanged. It returns
 	// ErrCannotLimit if the host does not support CPU limits.
 	Limit(ctx context.Context, id string, l cgroup.Limits) error
-	// Done returns a channel that is closed when the process has exited. For an unknown ID it is
-	// already closed.
+	// Done returns a channel that is closed when the process has exited. For an unknown ID, the
+	// returned channel is already closed.
 	Done(id string) <-chan struct{}
 	// Exit returns the most recent exit for id, or nil if none is known.
 	Exit(id string) *Exit

@@ -56,9 +56,9 @@ type process struct {
 	exited chan struct{}
 	// group is nil if cgroups are unavailable.
 	group *cgroup.Group
-	// releasing tracks the background detach of the process's NBD devices. The detach must finish
-	// before the ID is reused, because the next process with that ID marks its devices with the
-	// same owner tag.
+	// releasing waits for the goroutine that detaches the process's NBD devices. That goroutine
+	// must finish before the ID is reused. It finds the devices by a tag, and the next process with
+	// the same ID uses the same tag.
 	releasing sync.WaitGroup
 	// killRequested is set if Kill was called while the process was starting.
 	killRequested bool
@@ -175,9 +175,9 @@ func (s *Processes) group(p Process) (*cgroup.Group, error) {
 	return group, nil
 }
 
-// wait reaps a process and kills its remaining descendants. The PID can be reused as soon as it is
-// reaped, so reaping must not race with a signal. wait therefore first waits for the exit without
-// reaping, and then reaps under s.mu.
+// wait reaps a process and kills its remaining descendants. A PID can be reused as soon as the
+// process is reaped, so a concurrent signal could hit an unrelated process. To prevent that, wait
+// first waits for the exit without reaping, and then reaps the process while holding s.mu.
 func (s *Processes) wait(id string, one *process, cmd *exec.Cmd) {
 	for {
 		err := unix.Waitid(unix.P_PID, one.pid, nil, unix.WEXITED|unix.WNOWAIT, nil)
@@ -306,8 +306,8 @@ func (s *Processes) List() []Running {
 	return list
 }
 
-// Done returns a channel that is closed when the process has exited. For an unknown ID it is
-// already closed.
+// Done returns a channel that is closed when the process has exited. For an unknown ID, the
+// returned channel is already closed.
 func (s *Processes) Done(id string) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

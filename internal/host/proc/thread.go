@@ -2,9 +2,9 @@ package proc
 
 import "runtime"
 
-// Thread is a dedicated OS thread from which all children are forked. The kernel treats the forking
-// thread as the parent, so PR_SET_PDEATHSIG kills a child when that thread exits. The Go runtime
-// may end any thread that is not locked.
+// Thread is a dedicated OS thread from which all child processes are forked. The kernel treats the
+// forking thread as the parent, so PR_SET_PDEATHSIG kills a child when that thread exits. An
+// ordinary thread is unsuitable, because the Go runtime can end a thread that is not locked.
 type Thread struct {
 	work chan func()
 	done chan struct{}

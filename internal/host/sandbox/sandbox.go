@@ -26,9 +26,9 @@ const (
 )
 
 // limitMemory is a shell script that runs its arguments as a command with a 2 GiB data segment
-// limit. It also makes the command the OOM killer's first choice, because the command would
-// otherwise inherit the daemon's OOM protection. The ulimit call fails only if the limit is already
-// lower.
+// limit. The script also makes the command the OOM killer's first choice, because the command would
+// otherwise inherit the daemon's OOM protection. A ulimit failure is ignored, because it only means
+// that the limit is already lower.
 const limitMemory = `ulimit -d 2097152 2>/dev/null; echo 1000 >/proc/self/oom_score_adj; exec "$@"`
 
 // Sandbox is an unprivileged UID under which programs run, together with the files that they may
@@ -59,9 +59,9 @@ func (s *Sandbox) Input(path string) (string, error) { return s.grant(path, os.O
 // Output is like Input, but the program may also write to the file.
 func (s *Sandbox) Output(path string) (string, error) { return s.grant(path, os.O_RDWR, 0o660) }
 
-// grant gives the program access to a file by passing it a descriptor, so that it needs no access
-// to the file's directory. The file's permissions must still allow access, because the program
-// reopens /dev/fd/N and the kernel then checks them.
+// grant passes the sandboxed program a descriptor for a file, so that the program needs no access
+// to the file's directory. The file's own permissions must still allow access, because the kernel
+// checks them when the program reopens /dev/fd/N.
 func (s *Sandbox) grant(path string, flag int, mode os.FileMode) (string, error) {
 	f, err := os.OpenFile(path, flag, 0)
 	if err != nil {

@@ -123,10 +123,10 @@ func (c *Client) SetDeadline(ctx context.Context, until time.Duration) error {
 	return err
 }
 
-// LimitDeadline shortens the time for which guests may run: if the current deadline is later than
-// the given one, it is replaced. If the supervisor is too old to support this, the request is not
-// sent. That is safe because such a supervisor is never given a deadline that would need to be
-// shortened.
+// LimitDeadline shortens the time for which guests may run. If the current deadline is later than
+// the given deadline, the given deadline replaces it. The request is not sent to a supervisor that
+// is too old to support it. Skipping the request is safe, because the daemon never gives such a
+// supervisor a deadline that it would later need to shorten.
 func (c *Client) LimitDeadline(ctx context.Context, until time.Duration) error {
 	defer c.backstop.expect(until)()
 	if !c.Supports("lower") {
@@ -177,7 +177,8 @@ func (c *Client) Start(ctx context.Context, p proc.Process) (pid int, err error)
 	if len(p.Files)+len(p.Namespaces) > 0 && !c.Supports("parts") {
 		return 0, fmt.Errorf("guest %s: cannot pass files or namespaces to the guest: %w", p.ID, ErrUnsupported)
 	}
-	// Track the guest before starting it, or its exit notification could arrive first.
+	// Track the guest before starting it. Otherwise the guest's exit notification could arrive
+	// before the guest is tracked.
 	gone := c.track(p.ID)
 	a, err := c.call(ctx, request{Op: opStart, Process: &p})
 	if err != nil {

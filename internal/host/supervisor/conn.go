@@ -21,8 +21,8 @@ type conn struct {
 	sendMu sync.Mutex
 }
 
-// writeTimeout bounds how long writing a response can block if the daemon hangs. That write is the
-// only thing that a sender can block on.
+// writeTimeout bounds how long the supervisor can block while writing a response to a hung daemon.
+// Nothing else can block a goroutine that sends a response.
 const writeTimeout = time.Second
 
 // serve handles the daemon's requests until the connection closes. An invalid request closes it.
@@ -54,9 +54,9 @@ func (c *conn) serve(ctx context.Context) error {
 	return nil
 }
 
-// begin performs the part of a request that must complete before the next request is handled, and
-// returns a function that performs the rest. For example, if the daemon sends a start request and
-// then a kill request, the kill is certain to find the guest.
+// begin handles the first part of a request, which must complete before the next request is read.
+// It returns a function that handles the remainder. This preserves ordering: for example, a kill
+// request that follows a start request always finds the guest.
 func (c *conn) begin(ctx context.Context, r request) (rest func()) {
 	if r.Op != opStart {
 		return func() { c.handle(ctx, r) }
@@ -122,8 +122,8 @@ func (c *conn) send(a response) {
 	c.write(a)
 }
 
-// write is like send but requires the caller to hold c.sendMu. If the daemon does not accept the
-// response, the connection is closed, which ends the daemon.
+// write is like send, but requires the caller to hold c.sendMu. If the response cannot be written,
+// the connection is closed, and the daemon then exits.
 func (c *conn) write(a response) {
 	a.Next = time.Duration(c.guests.next.Load())
 	line, err := json.Marshal(a)

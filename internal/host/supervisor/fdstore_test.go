@@ -50,8 +50,8 @@ func TestStoredSocket(t *testing.T) {
 	}
 }
 
-// A daemon that crashes with an unread response resets its connection. The supervisor reports the
-// reset rather than an internal read error.
+// If the daemon crashes before it has read a response, its connection to the supervisor is reset.
+// The supervisor must report that as a connection reset, not as an internal read error.
 func TestConnectionReset(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -205,8 +205,8 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// The lease deadline can be moved earlier. This is needed after a daemon restart, because the lease
-// is extended to cover the restart and the new daemon's normal lease is shorter.
+// The lease deadline can be moved earlier. A daemon restart needs this: the old daemon extends the
+// lease to cover the restart, and the new daemon then returns to a lease of normal length.
 func TestDeadlineIsLowered(t *testing.T) {
 	w := newHarness(t, "")
 	w.must("deadline 1h")
@@ -397,7 +397,8 @@ func TestKillRacesWithStart(t *testing.T) {
 	start := c.begin(t.Context(), request{Seq: 1, Op: opStart, Process: &proc.Process{
 		ID: "a", Path: "sleep", Args: []string{"3600"}, Dir: dir, LogPath: filepath.Join(dir, "log"),
 	}})
-	// The kill runs first and does not wait.
+	// Run the kill request before the start request has finished. The canceled context keeps the
+	// kill request from waiting for the process to exit.
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	c.begin(gone, request{Seq: 2, Op: opKill, ID: "a"})()

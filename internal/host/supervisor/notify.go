@@ -8,8 +8,8 @@ import (
 )
 
 // notifyName is the environment variable that names the service manager's socket. Neither the
-// daemon nor the guests inherit it. All notifications come from the supervisor, the service's main
-// process, so that no guest can send any.
+// daemon nor the guests inherit the variable. Only the supervisor, which is the service's main
+// process, sends notifications. A guest therefore cannot forge one.
 const notifyName = "NOTIFY_SOCKET"
 
 // serviceManager notifies the service manager that started the supervisor, such as systemd, if

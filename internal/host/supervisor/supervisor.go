@@ -57,9 +57,9 @@ const (
 	// the connection to the supervisor. childFD is the number of that descriptor.
 	fdEnv   = "ARGON_GUARD_FD"
 	childFD = 3
-	// featuresEnv is the environment variable in which the supervisor lists the features that it
-	// supports beyond those of the first supervisor version. The daemon needs the list because an
-	// upgrade replaces the daemon but leaves the old supervisor running.
+	// featuresEnv is the environment variable in which the supervisor lists its optional features.
+	// These are the features that were added after the first release of the supervisor. The daemon
+	// needs the list because an upgrade replaces the daemon but leaves the old supervisor running.
 	featuresEnv       = "ARGON_GUARD_KNOWS"
 	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts,freeze"
 	// storedFilesEnv is the environment variable that lists the names of the files in the fd store,

@@ -19,13 +19,13 @@ type watchdog struct {
 }
 
 const (
-	// feedInterval is the longest interval between feeds of the watchdog. A shorter interval is
-	// used if the driver reports a timeout that requires it.
+	// feedInterval is the longest interval between keepalive writes to the watchdog. A shorter
+	// interval is used if the watchdog driver reports a short timeout.
 	feedInterval = time.Second
 	// feedsPerTimeout is the number of feeds per watchdog timeout.
 	feedsPerTimeout = 4
-	// disarm is the magic close character. Writing it last stops the watchdog
-	// (Documentation/watchdog/watchdog-api.rst).
+	// disarm is the watchdog's "magic close" character. Writing it just before closing the device
+	// stops the watchdog (Documentation/watchdog/watchdog-api.rst).
 	disarm = "V"
 )
 
@@ -53,8 +53,9 @@ func timeoutOf(f *os.File) (seconds int, err error) {
 	return seconds, errors.Join(err, cerr)
 }
 
-// run periodically feeds the watchdog, but only if the safe callback returns true. It stops when
-// the channel is closed, and then disarms the watchdog if the callback still returns true.
+// run feeds the watchdog periodically, but only while the callback reports that feeding is safe.
+// run returns when the channel is closed. If the callback still returns true at that point, run
+// first disarms the watchdog.
 func (w *watchdog) run(ended <-chan struct{}, safe func() bool, log *slog.Logger) {
 	defer w.file.Close()
 	tick := time.NewTicker(w.interval)

@@ -100,7 +100,8 @@ func (s *Sink) wait() {
 	case err = <-s.results:
 		s.inFlight--
 	case <-s.ctx.Done():
-		// Abandon the requests in flight. The device owns their buffers, which are never reused.
+		// Abandon the requests in flight. Their buffers now belong to the device, and the Sink
+		// never reuses them.
 		s.inFlight, err = 0, s.ctx.Err()
 	}
 	if s.err == nil {

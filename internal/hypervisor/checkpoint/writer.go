@@ -13,8 +13,8 @@ import (
 
 const (
 	// maxQueuedFrames bounds the number of frames waiting to be written. The queue absorbs bursts
-	// during a live checkpoint, in which the guest cannot modify a memory page until the Writer has
-	// accepted that page's old content.
+	// of output, so that a running guest does not stall during a checkpoint. The guest cannot
+	// modify a memory page until the Writer has accepted that page's old content.
 	maxQueuedFrames = 64
 	// compressors is the number of frames compressed concurrently.
 	compressors = 2

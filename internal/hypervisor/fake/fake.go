@@ -16,8 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Hypervisor runs guests that do nothing. Like real guests they outlive the daemon, so successive
-// daemons can share one Hypervisor. The zero value is ready to use. It is safe for concurrent use.
+// Hypervisor runs fake guests that do nothing. Like real guests, the fake guests outlive the
+// daemon, so successive daemons can share one Hypervisor. The zero value is ready to use. It is
+// safe for concurrent use.
 type Hypervisor struct {
 	mu           sync.Mutex
 	guests       map[string]*Guest
@@ -187,7 +188,7 @@ type Guest struct {
 	saveErr    error
 	pausedOnly bool
 	prepared   bool
-	// wedged makes the hypervisor unresponsive until the guest exits.
+	// wedged simulates a hung hypervisor: calls for this guest block until the guest exits.
 	wedged bool
 }
 

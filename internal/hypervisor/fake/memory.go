@@ -50,7 +50,8 @@ func (g *Guest) FailSave(err error) {
 	g.saveErr = err
 }
 
-// SavePausedOnly disables live saves, so the guest stays paused until its memory is written.
+// SavePausedOnly makes the guest unable to save its memory while running. The guest then stays
+// paused until its memory has been written.
 func (g *Guest) SavePausedOnly() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -51,9 +51,9 @@ func (h *Hypervisor) Receive(_ context.Context, spec hypervisor.Spec) (hyperviso
 type MigrationConn struct {
 	net.Conn // always nil; no data is transferred
 	To       *Guest
-	// At is an optional hook that is called at each step of a transfer: "send", "finish" and
-	// "finished". If it returns an error, the transfer is aborted. An error at "finished" simulates
-	// a failure after the destination has received everything.
+	// At is an optional hook that is called at each step of a transfer. The steps are "send",
+	// "finish" and "finished". If the hook returns an error, the transfer is aborted. An error at
+	// the "finished" step simulates a failure after the destination has received all state.
 	At func(ctx context.Context, step string) error
 }
 
@@ -104,8 +104,8 @@ func (g *Guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 	return nil
 }
 
-// Finish implements hypervisor.Migrator. Like a real guest, the source resumes automatically if the
-// transfer fails.
+// Finish implements hypervisor.Migrator. If the transfer fails, the source guest resumes
+// automatically, as a real guest would.
 func (g *Guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
 	g.mu.Lock()
 	line := g.line

@@ -55,9 +55,9 @@ func Stores(s *argonv1.MachineSpec) (list []argonv1.Medium) {
 	return list
 }
 
-// Disk returns the bus on which a volume of the given kind, such as a disk or a CD, is attached.
-// For a firmware or TPM volume that the current hardware does not use, it returns hypervisor.Idle.
-// Such a volume keeps its state in case that hardware is enabled again.
+// Disk returns the bus to which a volume of the given kind, such as a disk or a CD, is attached. It
+// returns hypervisor.Idle for a firmware or TPM volume that the machine's current hardware does not
+// use. Such a volume keeps its state in case the firmware or TPM is enabled again.
 func Disk(s *argonv1.MachineSpec, medium argonv1.Medium) hypervisor.Bus {
 	switch {
 	case medium == argonv1.Medium_MEDIUM_UNSPECIFIED:

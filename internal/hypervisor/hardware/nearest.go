@@ -84,8 +84,9 @@ func nearestNIC(word string) (nic argonv1.NicModel, same bool) {
 	return e1000, false
 }
 
-// Merge returns a machine's existing model with the requested fields overridden. A request that
-// names a profile replaces the existing model entirely.
+// Merge returns a machine's existing hardware model, overridden by the fields that are set in the
+// requested model. If the requested model names a hardware profile, it replaces the existing model
+// entirely.
 func Merge(existing, requested *argonv1.Model) *argonv1.Model {
 	if existing == nil || requested.GetProfile() != "" {
 		return requested

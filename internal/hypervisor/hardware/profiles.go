@@ -161,8 +161,8 @@ func Resolve(m *argonv1.Model) *argonv1.Model {
 	return resolved
 }
 
-// setIfUnset stores value in the field of m that has the same enum type, unless that field is
-// already set.
+// setIfUnset sets the field of m whose enum type matches that of the given value. It does nothing
+// if the field is already set.
 func setIfUnset(m *argonv1.Model, value protoreflect.Enum) {
 	r := m.ProtoReflect()
 	if f := field(value); !r.Has(f) {
@@ -190,7 +190,7 @@ func (l Setting) Word() string { return record.FormatEnum(l.Value) }
 // ErrUnknownProfile is returned by Check for a profile that does not exist.
 var ErrUnknownProfile = errors.New("unknown hardware profile")
 
-// Check returns an error if the model is invalid.
+// Check returns an error if a machine's hardware model is invalid.
 func Check(m *argonv1.Model) error {
 	if _, ok := LookupProfile(m.GetProfile()); !ok {
 		return fmt.Errorf("%w %q", ErrUnknownProfile, m.GetProfile())

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Every profile sets each field at most once, gives a reason, and resolves to a valid, complete
-// model.
+// Every hardware profile sets each field at most once, and gives a reason for each setting. Every
+// profile also resolves to a valid and complete hardware model.
 func TestProfiles(t *testing.T) {
 	for _, p := range Profiles() {
 		seen := map[string]bool{}

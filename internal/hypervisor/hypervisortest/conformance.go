@@ -23,9 +23,9 @@ type Options struct {
 	// Open creates the hypervisor, as a starting daemon would. The returned function closes it and
 	// leaves its guests running.
 	Open func() (h hypervisor.Hypervisor, closeFn func())
-	// Spec returns the spec of a test guest. The guest must echo console input that consists of
-	// "hello" followed by a number, and must shut down when its power button is pressed. Every
-	// returned spec must refer to the same single disk.
+	// Spec returns the spec of a test guest. When the guest reads "hello" followed by a number on
+	// its console, it must echo that input. It must shut down when its power button is pressed.
+	// Every returned spec must have one disk, and the disk must be the same in all specs.
 	Spec func(id string) hypervisor.Spec
 	// Connect dials a guest that is waiting for an incoming migration.
 	Connect func(g hypervisor.Guest, dir string) (net.Conn, error)

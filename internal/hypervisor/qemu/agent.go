@@ -180,9 +180,10 @@ func (g *guest) Thaw(ctx context.Context) error {
 const clockSlack = 2 * time.Second
 
 // SetClock implements hypervisor.GuestAgent. The guest agent sets the system clock and then the
-// hardware clock. If the guest lacks the program that sets the hardware clock, the agent reports an
-// error even though the system clock was set. SetClock therefore reads the clock back after such an
-// error to check it. Timer ticks that the guest missed are not reinjected.
+// hardware clock. If the guest has no program to set the hardware clock, the agent reports an error
+// even though it did set the system clock. After such an error, SetClock therefore reads the
+// guest's time to check whether the system clock is correct. Timer ticks that the guest missed are
+// not reinjected.
 func (g *guest) SetClock(ctx context.Context) error {
 	if err := g.monitor.execute(ctx, "rtc-reset-reinjection", nil); err != nil {
 		return err

@@ -15,8 +15,8 @@ import (
 
 const bootFirst = 0
 
-// fallbackBootIndex holds the boot index of each non-disk device when it is not the first boot
-// device.
+// fallbackBootIndex maps each kind of boot device other than a disk to its boot index. That index
+// applies when the device is not first in the boot order.
 var fallbackBootIndex = map[hypervisor.Boot]int{hypervisor.FromCD: 100, hypervisor.FromFloppy: 101, hypervisor.FromNetwork: 102}
 
 // boot applies the boot order and starts a new guest.

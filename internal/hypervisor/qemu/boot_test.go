@@ -80,7 +80,8 @@ func TestMemtest(t *testing.T) {
 	t.Error("the screen is not blue")
 }
 
-// TPM state is persisted to its volume before the guest continues.
+// When the guest changes its TPM state, the state is written to the TPM's volume before the guest
+// continues.
 func TestTPMStatePersists(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath(tpm.Emulator); err != nil {

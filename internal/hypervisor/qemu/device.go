@@ -202,8 +202,8 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 }
 
 // addTaps attaches the TAP-backed NICs to a guest that has not started running. QEMU is not allowed
-// to open TAP devices itself, so addTaps passes it their file descriptors, in the same way as for
-// hotplug.
+// to open TAP devices itself, so addTaps passes the open file descriptors to QEMU. NIC hotplug
+// works in the same way.
 func (g *guest) addTaps(ctx context.Context, networks []hypervisor.Network) error {
 	for _, n := range networks {
 		if n.Kind == hypervisor.Tap {

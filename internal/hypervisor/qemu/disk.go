@@ -20,7 +20,8 @@ import (
 func diskNode(i int) string { return fmt.Sprintf("disk%d", i) }
 
 // nodeOf returns the name of a volume's throttle block node in QEMU. Firmware and TPM volumes get a
-// different name prefix, which is the only way to recognize them because they have no guest device.
+// different name prefix. They have no guest device, so the prefix is the only way to recognize
+// them.
 func nodeOf(d hypervisor.Disk) string {
 	if isStore(d) {
 		return storeNode(d.Slot)
@@ -35,8 +36,8 @@ func isStore(d hypervisor.Disk) bool {
 	return d.Bus == hypervisor.FirmwareStore || d.Bus == hypervisor.TPMStore || d.Bus == hypervisor.Idle
 }
 
-// diskIn returns the guest's volume on the given bus, which is a CD or floppy drive, the firmware
-// state or the TPM state.
+// diskIn returns the guest's volume that is attached to the given bus. The bus must be one of the
+// CD drive, the floppy drive, the firmware state and the TPM state.
 func diskIn(s hypervisor.Spec, bus hypervisor.Bus) (d hypervisor.Disk, has bool) {
 	i := slices.IndexFunc(s.Disks, func(d hypervisor.Disk) bool { return d.Bus == bus })
 	if i < 0 {
@@ -83,9 +84,9 @@ func throttleNode(d hypervisor.Disk, file any) map[string]any {
 // to the guest. If the volume runs out of space, QEMU pauses the guest instead of returning an I/O
 // error, unless ReportErrors is set.
 //
-// The disk geometry is a fixed placeholder, which keeps QEMU from reading the disk at startup to
-// guess the geometry. On the destination of a live migration, the disk cannot be read until the
-// migration completes.
+// The disk geometry is a fixed placeholder, so that QEMU does not read the disk at startup to guess
+// the geometry. That read would block on the destination of a live migration, where the disk is
+// unreadable until the migration completes.
 func diskArgs(d hypervisor.Disk) ([]string, error) {
 	backend, err := json.Marshal(throttleNode(d, volumeNode(lowerNode(d.Slot), d)))
 	if err != nil {
@@ -101,7 +102,8 @@ func diskArgs(d hypervisor.Disk) ([]string, error) {
 // lowerNode returns the name of a disk's initial NBD node.
 func lowerNode(slot int) string { return diskNode(slot) + "-nbd" }
 
-// diskDevice returns the properties of a disk's device, whose ID is the name of its node.
+// diskDevice returns the properties of the QEMU device that presents a disk to the guest. The
+// device's ID is the name of the disk's block node.
 func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	onError := "stop"
 	if d.ReportErrors {
@@ -149,8 +151,9 @@ func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) er
 	if err != nil {
 		return fmt.Errorf("resize guest disk: %w", err)
 	}
-	// Delete the disk's earlier NBD block nodes, including any left by interrupted attempts to grow
-	// it. QEMU deletes the node from the command line automatically.
+	// Delete the disk's earlier NBD block nodes, including any left by an interrupted attempt to
+	// grow the disk. The original node, which was defined on QEMU's command line, is deleted by
+	// QEMU automatically.
 	g.deleteConnections(ctx, i, sizes)
 	return nil
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// This file manages CD and floppy drives, whose device IDs are their bus names. A guest that has
-// mounted a CD locks the drive. Ejecting then asks the guest to release it, like the eject button
-// on a physical drive.
+// This file manages CD and floppy drives. Each drive's QEMU device ID is its hypervisor.Bus name. A
+// guest that has mounted a CD locks the drive. An eject request then only asks the guest to release
+// the CD, like the eject button on a physical drive.
 
 const cdID, floppyID = string(hypervisor.CDDrive), string(hypervisor.FloppyDrive)
 

@@ -48,9 +48,9 @@ func findFirmware(m hypervisor.Model) (code, vars string, err error) {
 	return "", "", errNoFirmware
 }
 
-// firmwareArgs returns the arguments for the UEFI firmware and for the volume that stores its
-// variables. A guest without that volume gets fresh variables from the firmware's template, because
-// it must be able to start even if its previous variables were on a server that failed.
+// firmwareArgs returns the QEMU arguments for the UEFI firmware and for the volume that stores the
+// UEFI variables. A guest without that volume gets fresh variables from the firmware's template.
+// Such a guest can therefore start even if its previous variables were on a server that failed.
 func firmwareArgs(s hypervisor.Spec) ([]string, error) {
 	code, vars, err := findFirmware(s.Model)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// guest implements hypervisor.Guest for one QEMU process. Its fields never change: mutable state
-// belongs to the components below, each with its own lock.
+// guest implements hypervisor.Guest for one QEMU process. Its fields never change. Mutable state
+// lives in the components that the fields point to, and each component has its own lock.
 type guest struct {
 	id, dir string
 	pid     int

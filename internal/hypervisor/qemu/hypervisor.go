@@ -37,10 +37,10 @@ type Options struct {
 	// SpoolDir holds guest memory while it is being saved, in unlinked files as large as the
 	// guest's memory. It defaults to the system's temporary directory.
 	SpoolDir string
-	// TPM is the command that runs tpm.Main, as resolved by Runner.
+	// TPM is the command line that runs tpm.Main. The Runner resolves the path of its executable.
 	TPM []string
-	// NoOutbound restricts user-mode networks to their published ports. Without it, QEMU also lets
-	// guests reach the host's loopback addresses.
+	// NoOutbound blocks all traffic on user-mode networks except for their published ports. If it
+	// is false, QEMU allows outbound connections, including those to the host's loopback addresses.
 	NoOutbound bool
 	Log        *slog.Logger
 }
@@ -153,7 +153,8 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 		ID: spec.ID, Path: command[0], Args: command[1:], Dir: spec.Dir, LogPath: qemuLogPath(spec.Dir), Limits: limits(spec),
 	})
 	if err != nil {
-		// The outcome is unknown, so QEMU may be running despite the error.
+		// The start request may have succeeded despite the error, so QEMU may be running and must
+		// be killed.
 		return nil, h.abortStart(ctx, spec, fmt.Errorf("start QEMU: %w", err))
 	}
 	g, err := h.attach(ctx, spec.ID, pid)

@@ -9,9 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file works around a bug in QEMU 7.2, which aborts when a block node in an iothread gets a
-// new child node, as happens when a disk grows. The workaround is to pause the guest, because a
-// paused guest's disks run in QEMU's main loop instead (docs/decisions/0063).
+// This file works around a bug in QEMU 7.2. QEMU aborts if a block node that runs in an iothread
+// gets a new child node, and growing a disk adds such a node. The workaround is to pause the guest.
+// A paused guest's disks run in QEMU's main loop instead of in iothreads (docs/decisions/0063).
 
 func iothreadID(slot int) string { return diskNode(slot) + "-thread" }
 

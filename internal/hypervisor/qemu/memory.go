@@ -17,15 +17,17 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
-// This file saves a guest's memory and restores guests from it. Both are QEMU migrations over a
-// file descriptor passed through the monitor socket, so they do not depend on paths or file
-// permissions.
+// This file saves a guest's memory and restores guests from saved memory. Both operations are QEMU
+// migrations over a file descriptor that is passed through the monitor socket. They therefore do
+// not depend on paths or file permissions.
 //
 // Memory is first saved to a spool file, which is an unlinked, preallocated file on the local disk.
-// The guest therefore never waits for another server, and QEMU can finish even if the daemon exits.
-// Finishing matters because a guest hangs permanently if a save fails while the guest is running:
-// in QEMU 7.2, the guest then blocks on a write-protected page, and the thread that would lift the
-// protection has exited.
+// The guest therefore never waits for another server, and QEMU can finish the save even if the
+// daemon exits.
+//
+// A save of a running guest must not fail, or the guest hangs permanently. In QEMU 7.2, the guest
+// then blocks on a write-protected page, and the thread that would remove the protection has
+// exited.
 
 const (
 	// liveSnapshotCap is the QEMU capability that saves a point-in-time copy of memory while the
@@ -263,8 +265,8 @@ func (s *saver) openStream(ctx context.Context) (*net.UnixConn, error) {
 	return conn.(*net.UnixConn), nil
 }
 
-// Restore implements hypervisor.Restorer. The vCPUs stay paused until Resume. By then the saved
-// state has been read to EOF, which confirms that it was complete, so a guest never runs on
+// Restore implements hypervisor.Restorer. It reads the saved state to EOF, which confirms that the
+// state is complete. The vCPUs stay paused until Resume is called, so a guest never runs on
 // truncated state.
 func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {
 	started, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)

@@ -48,7 +48,7 @@ func save(t *testing.T, g *guest, live bool) []byte {
 }
 
 // restore creates a guest from saved memory, as another server would. It first erases the boot
-// sector, so that a running guest proves that it was restored rather than booted.
+// sector, so that the guest cannot boot. If the guest runs, it must have been restored.
 func (w *fixture) restore(memory io.Reader, platform hypervisor.Platform) (*guest, error) {
 	w.t.Helper()
 	w.write(0, make([]byte, 512))

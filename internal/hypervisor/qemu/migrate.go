@@ -259,8 +259,8 @@ func (mg *migrator) awaitFinalized(ctx context.Context) (hypervisor.Transfer, er
 
 // StopSending implements hypervisor.Migrator.
 func (mg *migrator) StopSending(ctx context.Context) error {
-	// QEMU also runs a live checkpoint as a migration. That kind must not be canceled, because the
-	// guest would hang; see memory.go.
+	// QEMU also uses a migration to save the memory of a running guest for a checkpoint. Such a
+	// migration must not be canceled, because the guest would hang; see memory.go.
 	cancelled, err := mg.savesLive(ctx)
 	if err != nil {
 		return err
@@ -292,9 +292,9 @@ func (mg *migrator) StopSending(ctx context.Context) error {
 }
 
 // wakeCancelled works around a race in QEMU 7.2 (migration_maybe_pause in migration/migration.c).
-// If a cancellation arrives just before the pre-switchover state is set, the migration thread still
-// waits for the migrate-continue command. Without the workaround, the guest would stay paused
-// forever.
+// If a migration is canceled just before it enters the pre-switchover state, QEMU's migration
+// thread ignores the cancellation and waits for the migrate-continue command. Without the
+// workaround, the guest would stay paused forever.
 func (mg *migrator) wakeCancelled(ctx context.Context) error {
 	err := mg.monitor.executeWith(ctx, "migrate-continue", map[string]any{"state": "cancelling"}, nil)
 	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
@@ -384,8 +384,8 @@ func (mg *migrator) savesLive(ctx context.Context) (bool, error) {
 	return slices.Contains(set, capability{liveSnapshotCap, true}), err
 }
 
-// resetMigration waits for any migration started by a previous daemon process to finish, and resets
-// the settings left by other kinds of migration.
+// resetMigration waits for the end of any migration that a previous daemon process started. It then
+// resets the QEMU migration settings, which live migrations and memory saves set differently.
 func (mg *migrator) resetMigration(ctx context.Context) error {
 	if err := mg.monitor.wait(ctx, func(ctx context.Context) (bool, error) {
 		m, err := mg.monitor.migration(ctx)

@@ -153,8 +153,8 @@ func TestMigrationTargetDies(t *testing.T) {
 	c.expect("x")
 }
 
-// If a migration is rolled back after the target has all the state, the guest resumes on the
-// source, but only on an explicit Resume.
+// A migration can be rolled back after the destination has received all of the guest's state. The
+// guest then resumes on the source server, but only when Resume is called.
 func TestMigrationRollback(t *testing.T) {
 	w := newFixture(t)
 	g := w.start()

@@ -71,8 +71,9 @@ func controller(s hypervisor.Spec) string {
 	return ""
 }
 
-// portArgs returns the arguments for the PCIe root ports that hold NICs, since the chipset's root
-// bus does not support hotplug. The ports are functions of a single device.
+// portArgs returns the QEMU arguments for the PCIe root ports into which NICs are plugged. Root
+// ports are needed because the chipset's root bus does not support hotplug. All of the ports are
+// PCI functions of a single device.
 func portArgs() []string {
 	var args []string
 	for slot := range hypervisor.MaxNetworks {
@@ -114,9 +115,9 @@ var nics = map[hypervisor.NIC]string{
 	hypervisor.RTL8139: "rtl8139", hypervisor.PCnet: "pcnet", hypervisor.NE2K: "ne2k_pci",
 }
 
-// levels lists the guest-relevant CPU features that each x86-64 microarchitecture level adds to the
-// previous one. They come from the System V ABI supplement, plus features that all CPUs of that
-// generation have.
+// levels lists, for each x86-64 microarchitecture level, the CPU features that the level adds to
+// the previous level. Only features that matter to guests are listed. The lists are taken from the
+// System V ABI supplement, and extended with features that all CPUs of the same generation have.
 var levels = []struct {
 	level hypervisor.Processor
 	has   []string

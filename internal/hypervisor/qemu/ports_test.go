@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// SetPorts adds and removes port forwards on a running QEMU, which listens on exactly the desired
-// ports regardless of its previous state.
+// SetPorts adds and removes port forwards while QEMU runs. Afterwards QEMU listens on exactly the
+// desired ports, regardless of which ports it forwarded before.
 func TestSetPorts(t *testing.T) {
 	w := newFixture(t)
 	port := func(guest int) hypervisor.Port {

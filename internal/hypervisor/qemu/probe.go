@@ -21,8 +21,9 @@ const (
 	// tcgProbeTimeout bounds the boot sector probe under emulation, which normally takes 200 ms.
 	tcgProbeTimeout = 30 * time.Second
 	// minKVMProbeTimeout and maxKVMProbeTimeout clamp the timeout for running a test guest with
-	// KVM. The timeout is derived from how long the same guest took under emulation. It is clamped
-	// because that measurement is unreliable: this process may have stalled during it.
+	// KVM. The timeout is derived from how long the same guest took under emulation. That
+	// measurement is unreliable, because this process may have stalled while measuring, so the
+	// result must be clamped.
 	minKVMProbeTimeout, maxKVMProbeTimeout = time.Second / 2, 2 * time.Second
 	// kernelProbeTimeout bounds the wait for a kernel's first message.
 	kernelProbeTimeout = 15 * time.Second
@@ -189,9 +190,9 @@ func run(ctx context.Context, cred *syscall.Credential, path string, args []stri
 	return out.text, err
 }
 
-// outputWatcher collects QEMU's output, and calls its seen callback once the output contains the
-// string in its until field. The same value is used for stdout and stderr, so package exec writes
-// to it from only one goroutine.
+// outputWatcher collects QEMU's output. When the output contains the string in the "until" field,
+// it calls the "seen" callback. One outputWatcher serves as both stdout and stderr, so package exec
+// writes to it from only one goroutine.
 type outputWatcher struct {
 	text, until []byte
 	seen        func()

@@ -270,8 +270,8 @@ func TestStartTimeoutKillsGuest(t *testing.T) {
 	}
 }
 
-// QEMU's last log line is stored in records and may be guest-controlled, so it is truncated and
-// sanitized.
+// QEMU's last log line is stored in the catalog, and the guest can influence its content. The line
+// must therefore be truncated and sanitized.
 func TestQEMULogLineIsBounded(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "qemu.log")
 	if err := os.WriteFile(path, []byte("first\n\x1b[2J"+strings.Repeat("x", 1<<20)), 0o600); err != nil {
@@ -537,7 +537,8 @@ func TestPowerOff(t *testing.T) {
 	waitForStatus(t, g, want)
 }
 
-// After a daemon restart, the guest and its console history are adopted.
+// After a daemon restart, the new daemon reconnects to the running guest and recovers its console
+// history.
 func TestAdopt(t *testing.T) {
 	w := newFixture(t)
 	g := w.start()
@@ -641,8 +642,8 @@ func TestNoQEMU(t *testing.T) {
 	}
 }
 
-// The probe's boot sector must run both as the current user and as an unprivileged user, as guests
-// do.
+// The boot sector that tests for KVM must run as the current user. It must also run as an
+// unprivileged user, because real guests run as such users.
 func TestBootSector(t *testing.T) {
 	path, err := exec.LookPath(DefaultBinary)
 	if err != nil {

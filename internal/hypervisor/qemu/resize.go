@@ -13,8 +13,9 @@ import (
 )
 
 // This file implements vCPU and memory hotplug. Extra memory comes from a virtio-mem device: the
-// host sets a requested size, and the guest plugs that much memory. vCPUs are added in slot order,
-// so that a migration target or a restored guest can simply start with the same number of vCPUs.
+// host sets a requested size, and the guest activates that much memory. vCPUs are added in slot
+// order. A migrated or restored guest therefore gets the same slots just by starting with the same
+// number of vCPUs.
 
 const moreMemoryID = "more-memory"
 

@@ -32,8 +32,9 @@ func newRunControl(mon *monitor) *runControl {
 // statusTimeout bounds a status query.
 const statusTimeout = time.Second
 
-// Status returns the run state. If QEMU does not respond in time, Status reports Halted when
-// a signal has stopped the process, and otherwise returns the error.
+// Status returns the guest's run state. If QEMU does not respond in time, Status checks whether a
+// signal has stopped the QEMU process. It reports Halted in that case, and otherwise returns the
+// error.
 func (r *runControl) Status(ctx context.Context) (hypervisor.Status, error) {
 	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()

@@ -15,8 +15,8 @@ import (
 var errForeign = errors.New("socket belongs to a process other than the guest's QEMU")
 
 // dial connects to a socket in a guest's directory and verifies that the peer has the given PID.
-// The check is needed because the Unix user that the guest runs as owns the directory, and could
-// plant a symlink to another guest's monitor or to this server's own socket.
+// The check is needed because the guest's Unix user owns the directory. That user could replace the
+// socket with a symlink to another guest's QEMU monitor, or to this server's own socket.
 func dial(ctx context.Context, path string, pid int) (net.Conn, error) {
 	conn, err := nofollow.Dial(ctx, path)
 	if errors.Is(err, nofollow.ErrUnsafe) {

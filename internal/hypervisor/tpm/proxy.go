@@ -77,8 +77,8 @@ func (p *proxy) load() error {
 	return os.WriteFile(p.file(), p.saved, 0o600)
 }
 
-// save writes changed state to the volume. Like the guest's disks, it waits indefinitely for the
-// volume.
+// save writes the TPM state to the volume if the state has changed. If the volume is unavailable,
+// save waits indefinitely, as the guest's disks do.
 func (p *proxy) save() error {
 	state, err := os.ReadFile(p.file())
 	if errors.Is(err, fs.ErrNotExist) { // the TPM has not been powered on yet
@@ -109,7 +109,8 @@ func (p *proxy) withVolume(do func(device) error) error {
 
 // control forwards the hypervisor's control messages to swtpm. It intercepts the message that
 // passes the socket for the guest's TPM commands (CMD_SET_DATAFD in swtpm_ioctls(3)). The proxy
-// keeps that socket and gives swtpm a new one, so that it can relay the commands between the two.
+// keeps that socket and gives swtpm a new socket instead. The proxy then relays the TPM commands
+// between the two sockets.
 func (p *proxy) control(from, to *os.File) error {
 	data := make([]byte, maxMessage)
 	for {
@@ -163,9 +164,9 @@ func relay(guest, tpm io.ReadWriter, save func() error) error {
 	}
 }
 
-// receive reads one TPM message. Like swtpm, it assumes that each message is sent in a single write
-// and only after the previous response. It ignores the length in the message header, which the
-// guest controls and the TPM itself validates.
+// receive reads one TPM message. Like swtpm, it assumes that the sender writes each message in a
+// single write, and only after receiving the previous response. receive ignores the length field in
+// the message header. The guest controls that field, and the TPM itself validates it.
 func receive(from io.Reader) ([]byte, error) {
 	message := make([]byte, maxMessage)
 	n, err := from.Read(message)

@@ -49,9 +49,9 @@ func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 		}
 	}
 	// Saves alternate between the two halves of the volume, starting with the second half. Data in
-	// the first half therefore proves that an earlier save completed, so the volume is corrupt if
-	// neither half is intact. Fail in that case, because starting with a new TPM would silently
-	// lose the keys.
+	// the first half therefore proves that at least one save completed. If neither half is intact
+	// despite that, the volume is corrupt. Fail in that case, because starting with a new TPM would
+	// silently lose the keys.
 	if count == 0 && !bytes.Equal(all[:stateAt], make([]byte, stateAt)) {
 		return nil, 0, fmt.Errorf("%w: the TPM state volume is damaged: roll the machine back to a snapshot", errInvalidState)
 	}

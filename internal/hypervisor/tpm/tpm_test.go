@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// volume is an in-memory device that truncates each write to writeLimit bytes, unless that is 0.
+// volume is an in-memory device. If its writeLimit field is not 0, it truncates each write to that
+// many bytes.
 type volume struct {
 	data       []byte
 	writeLimit int

@@ -64,7 +64,8 @@ func (r Report) Advice(machine, busName string) (lines []*argonv1.Hint) {
 	return lines
 }
 
-// suggestHardware suggests the first of the buses on which a machine boots.
+// suggestHardware returns a hint that recommends the first of the given disk buses. The machine can
+// boot from each of those buses.
 func suggestHardware(machine string, boots []bus) *argonv1.Hint {
 	if len(boots) == 0 {
 		return &argonv1.Hint{Text: "no supported hardware boots this guest unmodified: fix it on the original host or from a rescue CD"}

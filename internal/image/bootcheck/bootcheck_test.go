@@ -38,8 +38,8 @@ func needFUSE(t *testing.T) {
 	}
 }
 
-// Unmounting the FUSE file system that exposes the disks completes even if another mount namespace,
-// which has a copy of the mount, was created during the inspection.
+// The FUSE file system that exposes the disks must unmount even if a new mount namespace was
+// created during the inspection. Such a namespace holds a copy of the mount.
 func TestUnmountWithOtherNamespace(t *testing.T) {
 	needFUSE(t)
 	_, unmount, err := diskfs.Mount(0, nil)
@@ -55,7 +55,8 @@ func TestUnmountWithOtherNamespace(t *testing.T) {
 	_, _ = container.Process.Kill(), container.Wait()
 }
 
-// describe returns the text of each hint, followed by the name and argument of its remedies.
+// describe returns the text of each hint, followed by the name and argument of each of the hint's
+// suggested fixes.
 func describe(hints []*argonv1.Hint) (lines []string) {
 	for _, h := range hints {
 		line := h.GetText()

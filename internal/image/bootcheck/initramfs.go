@@ -21,7 +21,8 @@ var errNotCPIO = errors.New("not a cpio archive")
 
 // findModules looks for kernel modules in an initramfs. The keys of the map are the module names to
 // look for, and findModules sets the value to true for each module that it finds. It searches the
-// leading uncompressed archives and a compressed archive that follows them.
+// uncompressed cpio archives at the start of the initramfs, and the compressed archive that follows
+// them.
 func findModules(from io.Reader, has map[string]bool) error {
 	r := bufio.NewReader(from)
 	if err := listArchives(r, has); !errors.Is(err, errNotCPIO) {

@@ -59,7 +59,8 @@ func (d dir) names() (list []string) {
 	return list
 }
 
-// inspect examines file systems, each of which may be a root, a /boot or both.
+// inspect examines the guest's file systems. Each one may hold the root directory, the /boot
+// directory, or both directories.
 func inspect(systems []dir) (r Report) {
 	for _, d := range systems {
 		names := d.names()
@@ -80,8 +81,8 @@ func inspect(systems []dir) (r Report) {
 	return r
 }
 
-// add appends a device name that a regular expression found in the file to list. It does nothing if
-// there was no match.
+// add appends a device name to the list. The name is taken from a regular expression match in the
+// given file. If there was no match, the list is returned unchanged.
 func add(list []deviceRef, file string, found []string) []deviceRef {
 	if found == nil || len(list) == maxDeviceRefs || slices.Contains(list, deviceRef{file, found[1]}) {
 		return list

@@ -19,8 +19,8 @@ type Kernel struct {
 // ErrNoKernel indicates that no guest kernel is installed.
 var ErrNoKernel = errors.New("no guest kernel on this server: install one (Debian: linux-image-cloud-amd64, Ubuntu: linux-image-virtual, Fedora: kernel-core)")
 
-// FindKernel searches the given root directories in order, and returns the most recently installed
-// kernel in the first one that has any. For kernels installed by the distribution, the root is "/".
+// FindKernel returns the most recently installed kernel under the first of the given root
+// directories that contains a kernel. Pass "/" to find the kernels that the distribution installed.
 // It returns ErrNoKernel if there is no kernel.
 func FindKernel(roots ...string) (Kernel, error) {
 	for _, root := range roots {
@@ -70,7 +70,7 @@ const (
 type linux struct {
 	// The setup field is setupSize bytes long.
 	setup, rest []byte
-	// free is the lowest address above the memory that the kernel uses during startup.
+	// The free field is the lowest address above the memory that the kernel uses during startup.
 	free uint32
 }
 

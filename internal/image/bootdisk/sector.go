@@ -11,9 +11,9 @@ const (
 	// chunkSize is the number of bytes that the loader reads at once and then moves above the first
 	// MiB.
 	chunkSize = 64 * sectorSize
-	// setupAt is the load address of the kernel's real-mode setup code. The area at that address is
-	// setupSize bytes long. It holds the code, then the heap and stack, which end at stackTop, and
-	// then the command line.
+	// setupAt is the load address of the kernel's real-mode setup code. The memory area at that
+	// address is setupSize bytes long. The area holds the code, the heap, the stack and the command
+	// line, in that order. The stack ends at stackTop.
 	setupAt   = 0x10000
 	setupSize = 120 * sectorSize
 	stackTop  = 0xe000

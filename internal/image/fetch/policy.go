@@ -26,8 +26,9 @@ type Policy struct {
 	Servers []netip.Addr
 }
 
-// check returns ErrNotAllowed unless the policy allows a connection to host, which resolved to
-// addr. If addr is zero, the connection is allowed only if the host name is on the allow list.
+// check returns ErrNotAllowed unless the policy allows a connection to host. addr is the IP address
+// that host resolved to. If addr is zero, the connection is allowed only if the host name is on the
+// allow list.
 func (p Policy) check(host string, addr netip.Addr, port uint16) error {
 	addr = canonical(addr)
 	host = strings.TrimSuffix(strings.ToLower(host), ".")
@@ -50,8 +51,9 @@ func (p Policy) check(host string, addr netip.Addr, port uint16) error {
 type NotAllowedError struct {
 	// Endpoint is the host and port. A redirect can set the host to any text.
 	Endpoint string
-	// Entry is the allow list entry for the endpoint, or empty if the endpoint is not a valid entry.
-	// Unlike Endpoint, it is safe to include in a command that the operator may paste.
+	// Entry is the allow list entry that would permit the endpoint. It is empty if the endpoint
+	// cannot be written as a valid entry. Unlike Endpoint, Entry is safe to include in a command
+	// that the operator may paste.
 	Entry string
 }
 

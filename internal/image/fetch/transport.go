@@ -29,8 +29,8 @@ type Transport struct {
 	direct, proxied *http.Transport
 }
 
-// NewTransport returns a Transport that asks for the current policy on every request. It uses
-// the proxy that the environment names (HTTPS_PROXY, HTTP_PROXY, NO_PROXY).
+// NewTransport returns a Transport that calls policy on every request to get the current policy.
+// The Transport uses the proxy set in the environment (HTTPS_PROXY, HTTP_PROXY, NO_PROXY).
 func NewTransport(policy func() Policy) *Transport {
 	return newTransport(policy, http.ProxyFromEnvironment)
 }
@@ -91,8 +91,9 @@ func (t *Transport) dial(ctx context.Context, network, address string) (net.Conn
 	return dialer.DialContext(ctx, network, address)
 }
 
-// checkProxied checks a destination that the proxy will resolve. The proxy may pick any of its
-// addresses, so all must be allowed. A name that does not resolve here must be on the allow list.
+// checkProxied checks the destination of a request that goes through a proxy. The proxy resolves
+// the host name itself and may pick any of the resulting addresses, so every address must be
+// allowed. A name that this server cannot resolve must be on the allow list.
 func (t *Transport) checkProxied(ctx context.Context, u *url.URL) error {
 	defaultPort := "443"
 	if u.Scheme == "http" {
@@ -121,7 +122,8 @@ func (t *Transport) checkProxied(ctx context.Context, u *url.URL) error {
 	return nil
 }
 
-// currentPolicy adds this host's own addresses to the policy's servers.
+// currentPolicy returns the policy with this host's own IP addresses added to Policy.Servers, the
+// list of blocked cluster addresses.
 func (t *Transport) currentPolicy() (Policy, error) {
 	p := t.policy()
 	local, err := net.InterfaceAddrs()

@@ -75,9 +75,9 @@ func (s seed) setHostname() error {
 	return writeFile("/etc/hosts", fmt.Sprintf("127.0.0.1 localhost\n::1 localhost\n127.0.1.1 %s\n", s.name))
 }
 
-// writeFile replaces the file at path. If path is a symlink, it replaces the link instead of
-// following it, because the link's target may be a file that only the image's own init system would
-// have created.
+// writeFile replaces the file at path. If path is a symlink, writeFile replaces the link instead of
+// following it. The link's target may not exist, because some targets are created only by the
+// image's own init system.
 func writeFile(path, text string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

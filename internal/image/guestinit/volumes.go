@@ -106,7 +106,8 @@ func fileSystemOn(device string) (kind string, blank bool, err error) {
 	return "ext4", false, nil
 }
 
-// formatDisk writes the largest file system template that fits to a blank disk.
+// formatDisk formats a blank disk by writing a file system template to it. It uses the largest
+// template that fits on the disk.
 func formatDisk(device, kind string, initramfs *os.Root) error {
 	sectors, err := sizeOf(device)
 	if err != nil {

@@ -26,8 +26,9 @@ type Pass struct {
 }
 
 // checksumScript prints one checksum per block, in order. It first drops the block device's page
-// cache, which may hold stale data from the previous pass: Linux keeps that cache while any of the
-// device's partitions is mounted, and file system writes bypass it.
+// cache, which may hold stale data from the previous pass. The cache becomes stale because Linux
+// keeps it while any of the device's partitions is mounted, and because file system writes bypass
+// it.
 const checksumScript = `D=%s
 if [ -b "$D" ] && [ $(uname) = Linux ]; then
 	blockdev --flushbufs "$D" || echo 1 >/proc/sys/vm/drop_caches || exit 1

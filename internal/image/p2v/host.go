@@ -28,9 +28,9 @@ type Host struct {
 	// Shell is a command that runs sh on the host with the script on stdin, as a user who can read
 	// the disks. An example is "ssh", "root@old", "sh -s".
 	Shell []string
-	// Timeout is how long the host may send nothing while its disk is being read. It defaults to
-	// five minutes. Without it, a connection silently dropped by a firewall or a power failure
-	// would hang for hours.
+	// Timeout is the longest time to wait for output from the host while its disk is being read. It
+	// defaults to five minutes. Without a timeout, the read would hang for hours if a firewall or a
+	// power failure silently broke the connection.
 	Timeout time.Duration
 }
 

@@ -21,8 +21,9 @@ var (
 	inet        = regexp.MustCompile(`\binet6? (?:addr: ?)?([0-9a-fA-F.:]+)`)
 )
 
-// readNICs parses the output of `ip addr` or `ifconfig -a`. devices lists the physical interfaces,
-// if known. A NIC also gets the IP addresses of bridges and bonds that share its MAC address.
+// readNICs parses the output of `ip addr` or `ifconfig -a`. The devices argument lists the physical
+// interfaces, if they are known. Each returned NIC also includes the IP addresses of any bridges
+// and bonds that share its MAC address.
 func readNICs(lines, devices []string) (nics []NIC) {
 	var names []string
 	macs, addresses, name := map[string]string{}, map[string][]netip.Addr{}, ""

@@ -99,8 +99,8 @@ func checkKey(line string) error {
 	return invalidf("invalid public SSH key %q: pass a line such as \"ssh-ed25519 AAAA... name\" or the key's file", short)
 }
 
-// checkYAML catches syntax errors that would otherwise appear only in a log inside the guest. Data
-// that does not start with the prefix given in mark is not YAML and is not checked.
+// checkYAML catches syntax errors that would otherwise appear only in a log inside the guest. The
+// mark argument is the prefix that identifies YAML data. Data without that prefix is not checked.
 func checkYAML(what string, data []byte, mark string) error {
 	if len(data) == 0 || !bytes.HasPrefix(data, []byte(mark)) {
 		return nil

@@ -18,7 +18,7 @@ import (
 
 const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJL7S4ZQ7ZC0nT3tX1HnJ8s2r6QX1xM9vYx0m1iU9q3k alice@home"
 
-// folded is key with the line break that YAML inserts in long lines.
+// folded is the test's SSH key with the line break that YAML inserts in long lines.
 var folded = strings.Replace(key, " alice", "\n  alice", 1)
 
 func TestCheck(t *testing.T) {

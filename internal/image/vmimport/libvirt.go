@@ -47,7 +47,7 @@ func isDomain(f *chain.File) bool {
 	return bytes.HasPrefix(head, []byte("<")) && bytes.Contains(head, []byte("<domain"))
 }
 
-// libvirt reads a domain and locates its disks among the files.
+// libvirt reads a libvirt domain definition and finds the domain's disks among the supplied files.
 func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain.Disk, err error) {
 	described, err := m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT, content(domain), nil)
 	if err != nil {

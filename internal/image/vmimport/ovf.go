@@ -17,7 +17,7 @@ import (
 func isOVF(f *chain.File) bool { return strings.EqualFold(filepath.Ext(f.Path), ".ovf") }
 
 // ovf bundles an OVF descriptor with its files. It rejects a file that the descriptor does not
-// reference, because the server would ignore it.
+// reference, because the server would ignore that file.
 func (m *Machine) ovf(description *chain.File, files chain.Files) error {
 	text := html.UnescapeString(string(description.At(0, maxDescription)))
 	for _, f := range files {
@@ -30,7 +30,8 @@ func (m *Machine) ovf(description *chain.File, files chain.Files) error {
 	return nil
 }
 
-// asOVA returns an upload of an OVF descriptor and its files as a tar archive, which is an OVA.
+// asOVA returns an Upload that sends an OVF descriptor and its files as one tar archive. Such an
+// archive is an OVA.
 func asOVA(files chain.Files) Upload {
 	return Upload{Name: "the OVF and its files", Format: image.OVA, Write: func(w io.Writer) error {
 		archive := tar.NewWriter(w)

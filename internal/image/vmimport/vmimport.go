@@ -54,11 +54,12 @@ type Upload struct {
 
 func newMachine() *Machine { return &Machine{Spec: &argonv1.MachineSpec{}} }
 
-// Open reads a machine from the given files or block devices and opens no others. Disks that must
-// be unpacked or flattened are stored in the directory scratch. progress is called before each slow
-// step.
+// Open reads a machine from the given files or block devices. It opens no other input files. Disks
+// that must be unpacked or flattened are stored in the directory given by the scratch argument.
+// Open calls progress before each slow step.
 //
-// A Proxmox VE, libvirt or Incus definition is passed to convert.
+// If the files contain a Proxmox VE, libvirt or Incus machine definition, Open passes that
+// definition to the given Converter.
 func Open(ctx context.Context, paths []string, scratch string, progress func(string), convert Converter) (*Machine, error) {
 	m := newMachine()
 	m.scratch, m.progress, m.converter = scratch, progress, convert
@@ -178,8 +179,8 @@ func (m *Machine) addDisk(ctx context.Context, d *chain.Disk) error {
 	return d.Flatten(ctx, raw)
 }
 
-// addRaw creates an empty file that is uploaded as a raw disk. The upload is compressed so that
-// holes cost little.
+// addRaw creates an empty file that is later uploaded as a raw disk. The upload is compressed, so
+// that the file's holes add little to the transfer.
 func (m *Machine) addRaw(name string) (*os.File, error) {
 	f, err := os.CreateTemp(m.scratch, "argon-import-")
 	if err != nil {

@@ -28,8 +28,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// open imports a set of files. The argument named first is the content of the first file, and
-// others lists the names of additional files, each of which contains its own name. open fails the
+// open imports a set of test files. The byte slice is the content of the first file. The remaining
+// arguments are the names of additional files, each of which contains its own name. open fails the
 // test if scratch files are left behind.
 func open(t *testing.T, first []byte, others ...string) (summary string, disks []string, err error) {
 	scratch := t.TempDir()
@@ -213,8 +213,8 @@ func TestLXDExport(t *testing.T) {
 	}
 }
 
-// The exports in this test are built by hand, because they cover features that LXD lacks or does
-// not produce with a storage pool of type "dir".
+// The export archives in this test are built by hand, because LXD cannot generate them. LXD lacks
+// some of the tested features, and does not produce the others with a storage pool of type "dir".
 func TestIncus(t *testing.T) {
 	export := func(index string) []byte {
 		var b bytes.Buffer
@@ -237,7 +237,7 @@ func TestIncus(t *testing.T) {
 	expectError(t, "containers", export(strings.Replace(index, "virtual-machine", "container", 1)))
 }
 
-// Any input yields a valid hardware model.
+// Whatever the machine definition contains, the resulting hardware model is valid.
 func FuzzDescriptions(f *testing.F) {
 	for _, text := range []string{domain, qmConf, index} {
 		f.Add(text)
@@ -265,7 +265,8 @@ func (size boundsChecker) WriteAt(p []byte, off int64) (int, error) {
 func FuzzVMA(f *testing.F) {
 	f.Add(backup())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		// Fix up the checksums, which would otherwise reject every mutation.
+		// Recompute the checksums. Otherwise the parser would reject every mutated input for its
+		// wrong checksum.
 		if b = slices.Clone(b); len(b) >= 13312 {
 			for at, head := range map[int][]byte{32: b[:12800], 24: b[12800:13312]} {
 				clear(head[at:][:16])

@@ -19,8 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// timers are in seconds. A router withdraws the routes of a server that is silent for the hold
-// time, which is set to the minimum (RFC 4271, section 4.2).
+// timers holds the BGP timers, in seconds. If a server is silent for the hold time, the router
+// withdraws that server's routes. The hold time is the minimum that RFC 4271, section 4.2, allows.
 var timers = api.TimersConfig{HoldTime: 3, KeepaliveInterval: 1, ConnectRetry: 2}
 
 // Speaker maintains a session with each configured router. It is not safe for concurrent use.
@@ -32,8 +32,8 @@ type Speaker struct {
 	sessions  map[layout.Router]*session
 }
 
-// session runs a separate BGP server for one router, because each router may know this host by a
-// different AS number.
+// session is the BGP session with one router. Each session runs its own BGP server, because each
+// router may know this host by a different AS number.
 type session struct {
 	*server.BgpServer
 	announced Routes
@@ -42,7 +42,7 @@ type session struct {
 // Routes maps each announced address to its next hop, which is an address of this server.
 type Routes map[netip.Addr]netip.Addr
 
-// New returns a Speaker with no sessions for the server at address.
+// New returns a Speaker for the server with the given address. The Speaker has no BGP sessions yet.
 func New(address string, log *slog.Logger) *Speaker {
 	// The BGP router ID is the last four bytes of the server's IP address. Parsing fails only if
 	// the address is a host name. That error can be ignored, because such a server has no networks

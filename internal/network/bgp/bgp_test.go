@@ -18,8 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// A router's route follows the server that announces the address, and is withdrawn when no server
-// announces it or the server disconnects.
+// The router's route to an address always points to the server that currently announces the
+// address. The route is withdrawn when no server announces the address, or when the announcing
+// server disconnects.
 func TestRoutes(t *testing.T) {
 	defer goleak.VerifyNone(t)
 	r := newRouter(t, "127.0.0.1")
@@ -140,7 +141,8 @@ func (r *router) checkHoldTime() {
 	}
 }
 
-// wait waits until the router's next hop for ip is want. An empty want means no route.
+// wait blocks until the router has the expected next hop for ip. If the expected next hop is empty,
+// wait blocks until the router has no route to ip.
 func (r *router) wait(step, ip, want string) {
 	r.t.Helper()
 	family, got := bgp.RF_IPv4_UC, "not queried"

@@ -29,12 +29,12 @@ import (
 // this address.
 var bridgedServerID = net.IPv4(169, 254, 0, 67).To4()
 
-// resolvConfPaths lists the host's resolver configurations. The second is used if the first names
-// only a local stub resolver.
+// resolvConfPaths lists the host's resolver configuration files. The second file is used if the
+// first file lists only a local stub resolver.
 var resolvConfPaths = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
 
-// bridgedOptions returns the options for a bridged network, where machines use their server's
-// resolvers.
+// bridgedOptions returns the DHCP options for a bridged network. Machines on such a network use the
+// same DNS resolvers as the server that runs them.
 func bridgedOptions(n layout.Network) networkOptions {
 	t := networkOptions{server: bridgedServerID}
 	if n.Router.IsValid() {
@@ -234,8 +234,9 @@ func checksum(head []byte) uint16 {
 }
 
 // announce sends a gratuitous ARP on behalf of a machine. If the machine has moved from another
-// server, the physical switches keep forwarding its traffic to that server until they learn its new
-// port. They cannot learn the port from the machine's DHCP requests, which never reach them.
+// server, the physical switches keep forwarding its traffic to the old server until they learn the
+// machine's new switch port. The switches cannot learn that port from the machine's DHCP requests,
+// because the requests never leave this server.
 func announce(lan int, bridge string, mac net.HardwareAddr, ip net.IP) error {
 	at, err := unix.NewIfreq(bridge)
 	if err == nil {

@@ -1,8 +1,9 @@
-// Package dhcp serves machines the addresses that the catalog assigns to them (RFC 2131).
+// Package dhcp is a DHCP server (RFC 2131) that gives each machine the address assigned to it in
+// the catalog.
 //
-// It contains the reply to each request, as a pure function, and the sockets on a network's bridge.
-// There is no lease state: a machine keeps its address for life, and every server gives the same
-// reply. Address allocation does not belong here.
+// The package computes the reply to each request as a pure function, and manages the sockets on a
+// network's bridge. There is no lease state: a machine keeps its address for life, and every server
+// gives the same reply. The package does not allocate addresses.
 package dhcp
 
 import (

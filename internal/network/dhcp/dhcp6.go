@@ -21,10 +21,11 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file implements DHCPv6 (RFC 8415). A client's DUID cannot identify a machine, because it
-// changes on reinstallation or cloning, and its link-local address is arbitrary too. Requests are
-// therefore read from the bridge with a packet socket, which gives the source MAC address. Package
-// filter prevents a machine from spoofing that address.
+// This file implements DHCPv6 (RFC 8415). A client's DHCP identifier (DUID) cannot identify a
+// machine, because the DUID changes on reinstallation or cloning. The client's link-local address
+// is arbitrary too. Machines are therefore identified by the source MAC address of their requests,
+// which are read from the bridge with a packet socket. Package filter prevents a machine from
+// spoofing its MAC address.
 
 // Offsets from the start of the IPv6 header. Packets with extension headers are ignored.
 const (
@@ -108,9 +109,10 @@ func (s *service6) serve() {
 	}
 }
 
-// replyTo6 returns the reply to the machine with the given MAC address, or nil if there should be
-// none. gateway is the MAC address from which the DHCPv6 server's identifier (DUID) is built. It is
-// the same on all of the cluster's servers.
+// replyTo6 returns the DHCPv6 reply to the machine with the given MAC address, or nil if there
+// should be no reply. The gateway argument is the MAC address from which the DHCPv6 server's
+// identifier (DUID) is built. The gateway's MAC address is the same on all of the cluster's
+// servers.
 func replyTo6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.Message) *dhcpv6.Message {
 	machines := n.LocalMembers()
 	i := slices.IndexFunc(machines, func(one layout.Member) bool { return one.MAC == mac })
@@ -156,8 +158,9 @@ func replyTo6(n layout.Network, mac string, gateway net.HardwareAddr, m *dhcpv6.
 	return r
 }
 
-// assignAddress adds the machine's address to r for each IA_NA in the request. Any other address
-// that the client holds is expired immediately.
+// assignAddress adds the machine's address to the reply r, once for each IA_NA (address request)
+// option in the request m. The reply also makes any other address that the client holds expire
+// immediately.
 func assignAddress(r, m *dhcpv6.Message, own netip.Addr) {
 	for _, asks := range m.Options.IANA() {
 		gets := &dhcpv6.OptIANA{IaId: asks.IaId, T1: leaseTime / 2, T2: leaseTime * 4 / 5}

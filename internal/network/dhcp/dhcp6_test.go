@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// shop6 returns the test network from shop with IPv6 addresses added.
+// shop6 returns the same test network as the shop function, with IPv6 addresses added.
 func shop6() layout.Network {
 	n := shop()
 	n.Subnets = append(n.Subnets, netip.MustParsePrefix("fd07::/64"))

@@ -22,7 +22,8 @@ const (
 )
 
 // parse6 parses a DHCPv6 message, but decodes only the options that replyTo6 uses. Other options
-// can hold compressed domain names, and one packet of those takes the library 370 ms to decode.
+// are skipped because they can hold compressed domain names. The DHCP library needs 370 ms to
+// decode a single packet that is filled with such names.
 func parse6(data []byte) (*dhcpv6.Message, error) {
 	if len(data) < messageFields {
 		return nil, errShort

@@ -114,7 +114,8 @@ func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	_ = w.WriteMsg(reply) // The client retries if the reply is lost.
 }
 
-// answer returns the network's own reply to a query, or nil if the query must be forwarded.
+// answer returns the reply to a DNS query that can be answered from the network's own records. It
+// returns nil if the query must be forwarded to an upstream resolver.
 func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 	reply := new(dns.Msg).SetReply(q)
 	if len(q.Question) != 1 || q.Opcode != dns.OpcodeQuery {
@@ -140,9 +141,9 @@ func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 	return reply
 }
 
-// lookUp returns the DNS records for a name. The result named known reports whether this network's
-// DNS server is authoritative for the name. If known is true and records is nil, the name does not
-// exist.
+// lookUp returns the DNS records for a name. The boolean result reports whether this network's DNS
+// server is authoritative for the name. If the server is authoritative and there are no records,
+// the name does not exist.
 func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	zone := n.Name + "." + dhcp.Domain + "."
 	if a, ok := parseReverseName(name); ok {

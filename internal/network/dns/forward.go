@@ -8,9 +8,10 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Name compression lets a message take 500 times its size in memory once it is parsed: a HIP record
-// (RFC 8005) can hold thousands of pointers to one long name. Queries are therefore limited in size,
-// and the resolvers' replies, whose content a workload can also choose, are never parsed.
+// Because of DNS name compression, a parsed message can occupy 500 times its wire size in memory.
+// For example, a HIP record (RFC 8005) can hold thousands of pointers to one long name. Queries are
+// therefore limited in size. Replies from upstream resolvers are never parsed, because a workload
+// can control their content too.
 
 // maxQueryBytes is the maximum size of a query over TCP. The DNS library already limits a query
 // over UDP to 512 bytes.

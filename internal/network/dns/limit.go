@@ -23,7 +23,8 @@ const (
 	queriesPerStream = 16
 )
 
-// slots limits a resource in total and for each workload. It is safe for concurrent use.
+// slots limits the concurrent use of a resource, such as TCP connections. It enforces both a total
+// limit and a limit per workload. It is safe for concurrent use.
 type slots struct {
 	perWorkload int
 

@@ -9,8 +9,8 @@ import (
 )
 
 // vxlan returns the VXLAN device that connects a network to other servers. For an encrypted
-// network, it is bound to the WireGuard device and is deleted with it, so traffic can never take an
-// unencrypted path.
+// network, the VXLAN device is bound to the WireGuard device, and is deleted when the WireGuard
+// device is deleted. Traffic can therefore never take an unencrypted path.
 func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlink.Vxlan, error) {
 	v := &netlink.Vxlan{LinkAttrs: attributes(n.Tunnel(), n), VxlanId: int(n.Number), SrcAddr: k.local, Port: layout.Port}
 	if !n.Encrypted {

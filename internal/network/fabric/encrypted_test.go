@@ -46,8 +46,8 @@ func (s *server) enableEncryption(t testing.TB) layout.Peer {
 	return layout.Peer{Key: key.PublicKey().String(), Address: netip.MustParseAddr(id), Inner: layout.InnerAddress(id)}
 }
 
-// encryptedViewFrom is like viewFrom, but returns an encrypted network with a single WireGuard
-// peer.
+// encryptedViewFrom returns the test network as one server sees it, as viewFrom does. The network
+// is encrypted and has a single WireGuard peer.
 func encryptedViewFrom(from string, where map[*guest]string, peer layout.Peer) layout.Network {
 	n := viewFrom(from, where)
 	n.Encrypted, n.Peers = true, []layout.Peer{peer}
@@ -65,7 +65,8 @@ func encryptedViewFrom(from string, where map[*guest]string, peer layout.Peer) l
 var zeros = make([]byte, 100)
 
 // TestEncryptedNetwork checks that traffic between machines crosses the link between their servers
-// only in encrypted form, and not at all without the WireGuard device or with a wrong key.
+// only in encrypted form. No traffic crosses the link if the WireGuard device is missing or a key
+// is wrong.
 func TestEncryptedNetwork(t *testing.T) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	s1, s2 := newServer(t, at1), newServer(t, at2)
@@ -94,8 +95,8 @@ func TestEncryptedNetwork(t *testing.T) {
 		t.Errorf("restarted daemon created device %d to replace %d", after, before)
 	}
 
-	// With the device down, traffic takes no other route even if one exists. Reapplying repairs the
-	// device.
+	// While the WireGuard device is down, traffic takes no other route, even if another route
+	// exists. Applying the network configuration again repairs the device.
 	s1.addBypassRoute(t, peer2.Inner)
 	web.sendUDP(t, far)
 	if heard() {
@@ -117,7 +118,7 @@ func TestEncryptedNetwork(t *testing.T) {
 	s1.Do(func() error { return s1.fabric.apply(s1.networks, true) })
 	checkReachable(t, web, far)
 
-	// A peer whose key does not match its record is unreachable.
+	// A peer is unreachable if its actual WireGuard key differs from the key recorded for it.
 	wrong := peer2
 	wrong.Key = peer1.Key[:20] + peer2.Key[20:]
 	s1.apply(encrypted(at1, wrong))
@@ -143,7 +144,8 @@ func TestEncryptedNetwork(t *testing.T) {
 	})
 }
 
-// addBypassRoute sets the WireGuard device down, and adds another route to an address behind it.
+// addBypassRoute sets the WireGuard device down. It then adds an alternative route to an address
+// that is normally reached through that device.
 func (s *server) addBypassRoute(t *testing.T, to netip.Addr) {
 	t.Helper()
 	s.Do(func() error {
@@ -193,7 +195,7 @@ func deviceOf(t *testing.T, s *server) (index int) {
 	return index
 }
 
-// checkUnreachable fails the test if from can reach to.
+// checkUnreachable fails the test if the first guest can reach the second guest.
 func checkUnreachable(t *testing.T, from, to *guest) {
 	t.Helper()
 	err := from.Try(func() error {
@@ -208,8 +210,9 @@ func checkUnreachable(t *testing.T, from, to *guest) {
 	}
 }
 
-// TestEncryptedNetworkAdmitsOnlyItsPeers checks that a server that shares one encrypted network
-// with another server cannot send frames into that server's other encrypted networks.
+// TestEncryptedNetworkAdmitsOnlyItsPeers checks that a server can send frames only into the
+// encrypted networks that it belongs to. Sharing one encrypted network with a peer gives no access
+// to the peer's other encrypted networks.
 func TestEncryptedNetworkAdmitsOnlyItsPeers(t *testing.T) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	s1, s2 := newServer(t, at1), newServer(t, at2)

@@ -58,8 +58,9 @@ type Options struct {
 	// Protected reports whether the rules and the WireGuard device still exist, since other
 	// software may remove them. It is called every second.
 	Protected func() bool
-	// ForwardFloatingIPs forwards floating IP traffic to the machines in the networks. If it is
-	// nil, this host does not answer ARP or NDP requests for any floating IP.
+	// ForwardFloatingIPs sets up the forwarding of floating IP traffic to the machines in the
+	// networks. If this field is nil, this host does not answer ARP or NDP requests for any
+	// floating IP.
 	ForwardFloatingIPs func([]layout.Network) error
 	// Serve starts the gateway services of the networks that were set up. It is retried until it
 	// succeeds. The networks list only those floating IPs whose guests exist on this host.
@@ -75,8 +76,9 @@ type Fabric struct {
 	// hostLock gives exclusive control of this host's networks. It is nil until acquired.
 	hostLock net.Listener
 	kernel   *kernel
-	// applied holds the networks that were last applied, and errs holds the errors from applying
-	// them. served is true once the gateway services of those networks are running.
+	// applied holds the networks that were last applied to the kernel. The errs field holds the
+	// errors from applying them. The served field is true once the gateway services of those
+	// networks are running.
 	applied []layout.Network
 	errs    networkErrors
 	served  bool
@@ -202,7 +204,8 @@ func (f *Fabric) release() {
 	}
 }
 
-// update applies the current networks, and returns them with their change channel.
+// update applies the current networks to the kernel. It returns the networks, and a channel that is
+// closed when they may have changed.
 func (f *Fabric) update(resync bool) ([]layout.Network, <-chan struct{}, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -337,9 +340,9 @@ func (f *Fabric) Tap(networkID string, g Guest, mac string) (tap *os.File, err e
 	return tap, err
 }
 
-// Veth creates the veth pair for an app instance's interface. It returns the name of the
-// container's end, which is still in the host's network namespace. The container takes over that
-// end, and the pair is deleted with the container.
+// Veth creates the veth pair for an app instance's interface. It returns the name of the end that
+// is meant for the container. That end is still in the host's network namespace, and is later moved
+// into the container. The pair is deleted with the container.
 func (f *Fabric) Veth(networkID string, g Guest, mac string) (end string, err error) {
 	end = layout.VethPeerName(g.ID, mac)
 	for deadline := time.Now().Add(vethCleanupTimeout); ; time.Sleep(vethCleanupTimeout / 100) {

@@ -136,9 +136,9 @@ func checkReachable(t *testing.T, from, to *guest) {
 	}
 }
 
-// TestNetworkAcrossServers checks that machines reach each other on any server, including after a
-// migration, that their servers act as the gateway, and that a deleted network leaves nothing
-// behind.
+// TestNetworkAcrossServers checks that machines reach each other regardless of which servers they
+// run on, including after a migration. It also checks that each machine's server acts as its
+// gateway, and that a deleted network leaves nothing behind.
 func TestNetworkAcrossServers(t *testing.T) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	s1, s2 := newServer(t, at1), newServer(t, at2)
@@ -208,8 +208,9 @@ func TestOneFabricOnAHost(t *testing.T) {
 	})
 }
 
-// TestForeignDevices checks that devices created by others are kept regardless of their names, and
-// that a server without networks changes nothing and does not take the host lock.
+// TestForeignDevices checks that network devices created by other software are kept, regardless of
+// their names. It also checks that a server without networks changes nothing and does not take the
+// lock on the host's networks.
 func TestForeignDevices(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	foreign := []string{"argon0", "argonb1", "argonb2"}

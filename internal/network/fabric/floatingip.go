@@ -219,9 +219,9 @@ func (k *kernel) bridgeFor(a layout.FloatingIP) (netlink.Link, error) {
 	return bridge, nil
 }
 
-// Hop returns the next hop through which a router reaches a floating IP on this host. It is a
-// bridge address of the same family, preferably in the router's subnet. Hop returns the zero value
-// if there is none.
+// Hop returns the next hop through which a router reaches a floating IP on this host. The next hop
+// is a bridge's IP address of the same family as the floating IP, preferably in the router's
+// subnet. Hop returns the zero value if there is no such address.
 func Hop(a layout.FloatingIP) netip.Addr {
 	bridge, err := netlink.LinkByName(a.Bridge)
 	if err != nil {
@@ -250,7 +250,7 @@ func hopTo(list []netlink.Addr, a layout.FloatingIP) (hop netip.Addr) {
 	return hop
 }
 
-// announcement counts the announcements that remain to be sent on a bridge.
+// announcement counts how many more times a floating IP must be announced on a bridge.
 type announcement struct {
 	bridge string
 	left   int

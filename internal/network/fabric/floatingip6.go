@@ -19,9 +19,10 @@ import (
 
 // This file implements the IPv6 parts of floating IPs (see floatingip.go).
 //
-// Linux answers a neighbour solicitation only for the receiving device's own addresses and proxy
-// NDP entries, so the bridge needs a proxy entry for each floating IP. That entry outlives the
-// guest, so package filter drops the neighbour advertisement once no tap device has the address.
+// Linux answers a neighbour solicitation only if the receiving device has the address itself or has
+// a proxy NDP entry for it. The bridge therefore needs a proxy entry for each floating IP. The
+// entry remains after the guest exits. To keep the host from answering for that guest, package
+// filter drops the neighbour advertisement once no tap device has the address.
 
 // proxied marks Argon's proxy NDP entries, to distinguish them from any others on the host.
 const proxied = netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED

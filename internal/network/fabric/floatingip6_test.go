@@ -29,7 +29,7 @@ func newFloatingIPEnv6(t *testing.T, ports ...layout.FloatingIPPort) *floatingIP
 	return o
 }
 
-// responders6 is the IPv6 version of responders.
+// responders6 returns the MAC addresses that reply when the client resolves the IPv6 floating IP.
 func (o *floatingIPEnv) responders6() []string {
 	o.t.Helper()
 	everybody, err := ndp.SolicitedNodeMulticast(o.floatingIP)

@@ -99,8 +99,8 @@ func (o *floatingIPEnv) applyOn(server int, here bool) {
 	o.servers[server].apply(n)
 }
 
-// startOn starts the machine on a server, and applies the network there with the machine as a local
-// member.
+// startOn starts the test machine on a server. It then applies a network configuration on that
+// server in which the machine is listed as running locally.
 func (o *floatingIPEnv) startOn(server int) {
 	o.machine.start(o.servers[server])
 	o.machine.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: ipam.Gateway(o.subnet).AsSlice()}) })
@@ -181,8 +181,8 @@ func checkEcho(t *testing.T, conn net.Conn, when string) {
 }
 
 // TestFloatingIPFollowsMachine checks that a connection to a floating IP survives every migration
-// of its machine, that two servers never answer for the address, and that the machine sees the
-// client's address.
+// of the machine. It also checks that two servers never answer ARP requests for the floating IP at
+// the same time, and that the machine sees the client's address.
 func TestFloatingIPFollowsMachine(t *testing.T) { testFollowsMachine(t, newFloatingIPEnv(t)) }
 
 func testFollowsMachine(t *testing.T, o *floatingIPEnv) {
@@ -271,8 +271,9 @@ func TestFloatingIPAfterAbortedMigration(t *testing.T) {
 	until(t, "the server answers again", func() bool { return len(o.responders()) == 1 })
 }
 
-// TestLeaseExpiry checks that a server whose lease has expired neither answers for nor announces a
-// floating IP, without any action by its daemon.
+// TestLeaseExpiry checks that a server stops announcing a floating IP, and stops answering ARP
+// requests for it, when the server's lease expires. This must happen without any action by the
+// server's daemon.
 func TestLeaseExpiry(t *testing.T) { testLeaseExpiry(t, newFloatingIPEnv(t)) }
 
 func testLeaseExpiry(t *testing.T, o *floatingIPEnv) {
@@ -291,7 +292,8 @@ func testLeaseExpiry(t *testing.T, o *floatingIPEnv) {
 	if !o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.floatingIP) }) }) {
 		t.Error("the server did not announce the address")
 	}
-	// A restarted daemon adopts the existing rules, and its first lease may be shorter.
+	// A restarted daemon adopts the existing nftables rules. Its first lease may be shorter than
+	// the previous daemon's lease.
 	next := s.newFence()
 	s.Do(func() error { return next.Limit(boottime.Now() + 100*time.Millisecond) })
 	time.Sleep(100 * time.Millisecond)

@@ -63,8 +63,8 @@ func TestIPv6AcrossServers(t *testing.T) {
 	checkReachable(t, web, db)
 }
 
-// TestKeepsAdvertisedDefaultRoute checks that a server keeps a default route from router
-// advertisements when it becomes a network's gateway.
+// TestKeepsAdvertisedDefaultRoute checks that a server does not lose its default route when it
+// becomes a network's gateway, if it learned that route from router advertisements.
 func TestKeepsAdvertisedDefaultRoute(t *testing.T) {
 	s, router := newServer(t, "2001:db8::1"), networktest.NewHost(t)
 	networktest.Connect(s.Host, networktest.End{Name: "eth0", Address: "2001:db8::1/64"}, router, networktest.End{Name: "eth0", Address: "fe80::9/64"})

@@ -26,10 +26,10 @@ type kernel struct {
 	serverID string
 	// mark is the alias prefix of every device that this server has created.
 	mark string
-	// installed caches each device's entries by interface index. A recreated device has a new
-	// index.
+	// installed caches each device's FDB and neighbour entries, by interface index. A recreated
+	// device has a new index.
 	installed map[int]map[entry]struct{}
-	// synced holds the networks whose entries are fully installed, by ID.
+	// synced holds the networks whose FDB and neighbour entries are fully installed, by network ID.
 	synced map[string]layout.Network
 	// rates caches the rate limit of each tap, by interface index.
 	rates map[int]uint64
@@ -49,11 +49,12 @@ func newKernel(h *netlink.Handle, address, serverID string) *kernel {
 // ownNames matches the names of the devices that this package creates.
 var ownNames = regexp.MustCompile(`^` + layout.Prefix + `([bv][0-9]+|w[a-z2-7]{9})$`)
 
-// ownKinds lists the link types of those devices.
+// ownKinds lists the link types of the devices that this package creates.
 var ownKinds = []string{"bridge", "vxlan", "vlan", "wireguard", "tuntap"}
 
-// isOwn reports whether a device was created by the server with the given mark. Other software may
-// use similar names.
+// isOwn reports whether this server created a device. mark is the alias prefix with which the
+// server tags its devices. The device name alone is not enough, because other software may use
+// similar names.
 func isOwn(l netlink.Link, mark string) bool {
 	return ownNames.MatchString(l.Attrs().Name) && slices.Contains(ownKinds, l.Type()) && strings.HasPrefix(l.Attrs().Alias, mark)
 }
@@ -272,8 +273,8 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 	return l, errors.Join(k.handle.LinkSetMaster(l, bridge), k.handle.LinkSetLearning(l, false), k.handle.LinkSetFlood(l, false), k.handle.LinkSetBrNeighSuppress(l, true))
 }
 
-// attachTaps attaches the guests' devices to their network's bridge. It calls the set callback on
-// each bridge port before that port starts to forward packets.
+// attachTaps attaches the guests' devices to their network's bridge. It calls the given callback
+// for each bridge port before that port starts to forward packets.
 func (k *kernel) attachTaps(links map[string]netlink.Link, bridge netlink.Link, n layout.Network, mtu int, set func(port netlink.Link) error) error {
 	for _, m := range n.LocalMembers() {
 		tap := links[m.Tap]
@@ -327,7 +328,7 @@ func (k *kernel) add(l netlink.Link, about string) error {
 	return k.handle.LinkSetUp(l)
 }
 
-// addEntries installs the wanted entries that a device lacks.
+// addEntries installs the desired FDB and neighbour entries that a device lacks.
 func (k *kernel) addEntries(l netlink.Link, wanted map[entry]struct{}) error {
 	index := l.Attrs().Index
 	has := k.installed[index]
@@ -347,7 +348,7 @@ func (k *kernel) addEntries(l netlink.Link, wanted map[entry]struct{}) error {
 	return nil
 }
 
-// deleteEntries deletes a device's stale entries.
+// deleteEntries deletes a device's stale FDB and neighbour entries.
 func (k *kernel) deleteEntries(l netlink.Link, stale []entry, wanted map[entry]struct{}) error {
 	if len(stale) == 0 {
 		return nil
@@ -390,7 +391,7 @@ func (e entry) neigh(index int) *netlink.Neigh {
 	return n
 }
 
-// readEntries returns a device's statically configured entries.
+// readEntries returns a device's static FDB and neighbour entries.
 func (k *kernel) readEntries(l netlink.Link) (map[entry]struct{}, error) {
 	has := map[entry]struct{}{}
 	for _, family := range []int{unix.AF_BRIDGE, unix.AF_INET, unix.AF_INET6} {

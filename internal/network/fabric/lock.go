@@ -12,9 +12,9 @@ import (
 )
 
 // routedThroughTunnel reports whether other servers may route external traffic into the network's
-// VXLAN tunnel. They do so if a firewall rule admits that traffic, or for a floating IP during a
-// live migration. Such frames have the gateway's source MAC address, so the tunnel's bridge port
-// would drop them if it were locked (see setLocked).
+// VXLAN tunnel. This happens if a firewall rule admits external traffic. It also happens to
+// floating IP traffic during a live migration. Routed frames have the gateway's MAC address as
+// their source, so a locked bridge port (see setLocked) would drop them.
 func routedThroughTunnel(n layout.Network) bool {
 	return len(n.FloatingIPs) > 0 || slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Allow && !r.Out })
 }

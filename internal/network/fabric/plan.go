@@ -36,7 +36,8 @@ const (
 	neighbourEntry
 )
 
-// entries returns the entries for the given members of a network, by device name.
+// entries returns the FDB and neighbour entries for the given interfaces of a network, by device
+// name.
 func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[entry]struct{} {
 	all := map[string]map[entry]struct{}{n.Bridge(): {}, n.Tunnel(): {}}
 	add := func(e entry) {

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// TestRoutedAddress checks that a floating IP that routers forward to a server does not have to be
-// in any of the server's subnets.
+// TestRoutedAddress checks that a floating IP can lie outside all of a server's subnets if routers
+// forward its traffic to that server.
 func TestRoutedAddress(t *testing.T) {
 	o := newFloatingIPEnv(t)
 	o.startOn(0)

@@ -63,8 +63,8 @@ func TestRulesAreRestored(t *testing.T) {
 	until(t, "the rules are restored", stand)
 }
 
-// TestClear checks that a server that has left its cluster restores its host, including the state
-// created by an earlier daemon.
+// TestClear checks that a server removes its network state from the host after leaving its cluster.
+// That includes the state created by an earlier daemon.
 func TestClear(t *testing.T) {
 	s := newServer(t, "192.0.2.1")
 	s.fabric.opts.Protect, s.fabric.opts.Protected = filter.Apply, filter.Installed

@@ -23,9 +23,9 @@ func CheckSupport(protect func([]layout.Network) error) error {
 	return <-failed
 }
 
-// inNewNetns runs f in a new network namespace. If the thread cannot return to its original
-// namespace, it stays locked and exits with the calling goroutine. That exit would also kill any
-// child process that was started from the thread.
+// inNewNetns runs f in a new network namespace. If the OS thread cannot return to its original
+// namespace, the thread stays locked to the calling goroutine and exits when that goroutine exits.
+// The thread's exit would also kill any child process that was started from the thread.
 func inNewNetns(f func() error) error {
 	runtime.LockOSThread()
 	home, err := os.Open("/proc/thread-self/ns/net")
@@ -52,8 +52,8 @@ func tryNetwork(protect func([]layout.Network) error) error {
 	subnet := netip.MustParsePrefix("10.0.0.0/24")
 	trial := layout.Network{
 		ID: "n", Name: "trial", Number: 1, NAT: true, Subnets: []netip.Prefix{subnet},
-		// Include a firewall rule in the trial network, so that a host that cannot enforce rules is
-		// detected before an operator creates a real rule.
+		// Include a firewall rule in the trial network. This reveals whether the host can enforce
+		// firewall rules before an operator creates a real rule.
 		Rules: []layout.Rule{{Taps: []string{layout.TapName("trial", "")}, Peers: []netip.Prefix{subnet}, Protocols: []byte{unix.IPPROTO_UDP}, Ports: []layout.Ports{{First: 1, Last: 2}}}},
 	}
 	if HasIPv6() {

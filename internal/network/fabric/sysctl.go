@@ -15,7 +15,8 @@ import (
 
 const (
 	forward4 = "/proc/sys/net/ipv4/ip_forward"
-	// devices6 has a directory of settings for each device, as well as "default" and "all".
+	// devices6 is the directory of IPv6 sysctls. It has one subdirectory for each network device,
+	// as well as "default" and "all".
 	devices6 = "/proc/sys/net/ipv6/conf"
 	forward6 = devices6 + "/all/forwarding"
 )

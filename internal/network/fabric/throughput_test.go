@@ -15,9 +15,10 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-// BenchmarkThroughput measures one TCP connection between simulated machines, without real guests:
-// on one server, across servers, and across servers with encryption. It interleaves two baselines
-// between plain hosts on the same kind of link: direct, and through a manually configured tunnel.
+// BenchmarkThroughput measures one TCP connection between simulated machines, without real guests.
+// The machines are on one server, on two servers, or on two servers with encryption. These runs
+// alternate with two baseline runs between plain hosts on the same kind of link. One baseline
+// connects the hosts directly, and the other uses a manually configured tunnel.
 func BenchmarkThroughput(b *testing.B) {
 	const at1, at2 = "192.0.2.1", "192.0.2.2"
 	web, db, far := threeMachines(b, at1, at2, false)

@@ -12,10 +12,11 @@ import (
 
 // This file compiles the firewall's rules for this server, as pure functions.
 
-// compiledRule corresponds to one nftables rule. It gives the verdict for packets that start a flow
-// and match all its conditions.
+// compiledRule corresponds to one nftables rule. Its verdict applies to the first packet of a flow,
+// if that packet matches all of the rule's conditions.
 type compiledRule struct {
-	// rule is the name of the source rule, or empty for a built-in rule.
+	// rule is the name of the firewall rule from which this rule was compiled. It is empty for a
+	// built-in rule.
 	rule string
 	// taps lists the devices of the machines that send or receive the packets.
 	taps []string
@@ -87,8 +88,9 @@ type Packet struct {
 	Port     uint16
 }
 
-// Evaluate reports whether a packet passes the firewall on this server, and returns the deciding
-// rule. The rule is empty if none matches or a built-in rule applies.
+// Evaluate reports whether a packet passes the firewall on this server, and returns the name of the
+// rule that decided the verdict. The name is empty if no rule matches or if a built-in rule
+// applies.
 func Evaluate(n layout.Network, out bool, p Packet) (rule string, passes bool) {
 	for _, j := range compileRules([]layout.Network{n}, out) {
 		if j.matches(p) {
@@ -169,8 +171,8 @@ func splitRule(r layout.Rule) (list []compiledRule) {
 	return list
 }
 
-// filteredTaps returns the devices of the local machines that rules apply to. Other machines'
-// packets skip the firewall.
+// filteredTaps returns the tap devices of the local machines that have firewall rules. Packets of
+// all other machines skip the firewall.
 func filteredTaps(networks []layout.Network) (taps []string) {
 	for _, n := range networks {
 		for _, r := range n.Rules {

@@ -17,8 +17,9 @@ import (
 // the table.
 
 const (
-	// conntrackTable is the nftables table that enforces the limit. Unlike the other tables, it is
-	// never replaced, because its sets hold the connection counts.
+	// conntrackTable is the nftables table that limits the tracked connections per workload
+	// address. Unlike this package's other tables, it is never replaced, because its nftables sets
+	// hold the connection counts.
 	conntrackTable = "argon_connections"
 	conntrackMax   = "/proc/sys/net/netfilter/nf_conntrack_max"
 	// conntrackShare sets the limit: one address may fill 1/conntrackShare of the conntrack table.
@@ -44,9 +45,9 @@ func limitConntrack() error {
 	return limitConnections(uint32(entries) / conntrackShare)
 }
 
-// limitConnections installs rules that drop new connections from an address that already has
-// approximately limit tracked connections. It does nothing on a kernel without the nft_connlimit or
-// nft_hash module.
+// limitConnections installs rules that limit the number of tracked connections per address. Once an
+// address has approximately the given number of connections, its new connections are dropped.
+// limitConnections does nothing on a kernel without the nft_connlimit or nft_hash module.
 func limitConnections(limit uint32) error {
 	c, err := nftables.New()
 	if err != nil {

@@ -13,8 +13,9 @@ import (
 // wireGuardPrefix is the name prefix of the WireGuard devices (layout.WireGuard).
 const wireGuardPrefix = layout.Prefix + "w"
 
-// onlyEncrypted confines the tunnel traffic of encrypted networks to the WireGuard device, in both
-// directions and whatever the state of that device. It also keeps all other traffic off the device.
+// onlyEncrypted adds rules that allow the VXLAN traffic of encrypted networks only on the WireGuard
+// device. The rules apply in both directions, regardless of the device's state. They also block all
+// other traffic on the WireGuard device.
 func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	chain := func(name string, at *nftables.ChainHook) rules {
 		return rules{c, t, c.AddChain(&nftables.Chain{
@@ -50,9 +51,10 @@ func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 // UDP header.
 var vni = packetField{transportHeader, 8 + 4, 3}
 
-// fromPeerOf matches the VXLAN packets of an encrypted network that come from a server with a
-// workload in that network. All encrypted networks share one WireGuard device, which authenticates
-// the source address but accepts any VNI from any peer.
+// fromPeerOf matches the VXLAN packets of an encrypted network whose sender is a server with a
+// workload in that network. This check is needed because all encrypted networks share one WireGuard
+// device. WireGuard authenticates the source address, but accepts any VXLAN network identifier
+// (VNI) from any peer.
 func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (exprs, error) {
 	peers := &nftables.Set{Table: t, Name: fmt.Sprintf("peers%d", n.Number), KeyType: nftables.TypeIP6Addr}
 	var elements []nftables.SetElement

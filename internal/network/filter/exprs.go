@@ -18,7 +18,7 @@ import (
 
 type exprs = []expr.Any
 
-// rules adds rules to a chain.
+// rules is a helper for appending nftables rules to one chain.
 type rules struct {
 	conn  *nftables.Conn
 	table *nftables.Table
@@ -72,8 +72,8 @@ func not(w exprs) exprs {
 	return append(rest, &c)
 }
 
-// The functions named from and to match a prefix of the name of the input device and the output
-// device, respectively. A trailing zero byte in name makes the match exact.
+// from matches packets whose input device name starts with the given name. The next function, to,
+// does the same for the output device. A trailing zero byte in the name makes the match exact.
 func from(name string) exprs {
 	return exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, equals([]byte(name))}
 }
@@ -172,8 +172,9 @@ func overByteRate(rate uint64) exprs {
 // nicIn matches if the pair of input device and source MAC address is in the set.
 func nicIn(of *nftables.Set) exprs { return tupleIn(of, packetField{linkHeader, 6, 6}) }
 
-// ownsAddress matches a packet that uses its sender's own addresses: the set must contain the
-// combination of the input device and the MAC and IP addresses at the given offsets.
+// ownsAddress matches a packet whose MAC and IP addresses belong to its sender. The addresses are
+// read at the given offsets. The nftables set must contain the combination of the input device and
+// these two addresses.
 func ownsAddress(own *nftables.Set, macIn expr.PayloadBase, macAt, ipAt uint32) exprs {
 	return tupleIn(own, packetField{macIn, macAt, 6}, packetField{networkHeader, ipAt, 4})
 }

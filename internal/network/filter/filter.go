@@ -25,10 +25,10 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// tableName is the name of all four tables.
+// tableName is the name shared by this package's bridge, IPv4, IPv6 and inet nftables tables.
 const tableName = "argon_networks"
 
-// families lists the families that have a table.
+// families lists the nftables address families in which this package has a table.
 var families = []nftables.TableFamily{nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6, nftables.TableFamilyINet}
 
 // Device name prefixes.
@@ -37,7 +37,7 @@ const (
 	bridges = layout.Prefix + "b"
 )
 
-// Apply replaces the rules with those for the networks on this server.
+// Apply replaces this server's nftables rules with the rules for the given networks.
 func Apply(networks []layout.Network) error {
 	c, err := nftables.New(nftables.WithSockOptions(largeBuffers))
 	if err != nil {
@@ -86,7 +86,8 @@ func Apply(networks []layout.Network) error {
 	return nil
 }
 
-// Installed reports whether the tables exist. Other software may have flushed the ruleset.
+// Installed reports whether Argon's nftables tables exist. They can be missing if other software
+// has flushed the ruleset.
 func Installed() bool {
 	return tablesExist(tableName, families...) && tablesExist(firewallTable, nftables.TableFamilyBridge)
 }
@@ -194,8 +195,8 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 		}
 	}
 	spoken.add(
-		// On a bridged network a machine is an ordinary host, except that it may not send to the
-		// servers' tunnel ports.
+		// On a bridged network a machine is an ordinary host, except that it is not allowed to send
+		// to the servers' VXLAN ports.
 		join(host, protocol(udp), tunnelPorts(), drop),
 		join(host, accept),
 		join(protocol(udp), port(68), drop),
@@ -207,9 +208,9 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 		join(etherType(0x0806), ownsAddress(own, linkHeader, 6, 14), ownsAddress(own, networkHeader, 8, 14), accept),
 		drop,
 	)
-	// On a bridged network with managed addresses, DHCP requests are answered on the machine's tap
-	// and must reach no other server. They are dropped only after the bridge has learned the source
-	// MAC address.
+	// On a bridged network whose addresses Argon manages, DHCP requests are answered on the
+	// machine's tap device and must not reach any other DHCP server. The requests are dropped only
+	// after the bridge has learned their source MAC address.
 	for name, hook := range map[string]*nftables.ChainHook{"asked": nftables.ChainHookForward, "askedhere": nftables.ChainHookInput} {
 		rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority,

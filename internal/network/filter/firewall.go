@@ -15,10 +15,11 @@ import (
 // device, whether through a bridge, from a tunnel or from this host.
 //
 // Rules apply only to packets that start a flow. Kernel connection tracking is not used to identify
-// those packets, because few kernels support it for bridges and its state does not migrate with a
-// machine. For TCP, a segment's flags show whether it opens a connection. UDP flows are tracked in
-// an nftables set. That set does not migrate either, but a migrated machine receives replies again
-// as soon as it has sent a packet.
+// those packets, because few kernels support it for bridges, and because its state does not migrate
+// with a machine. For TCP, a segment's flags show whether the segment opens a connection. UDP flows
+// are tracked in an nftables set. That set does not migrate with the machine either. After a
+// migration, the machine receives replies in a UDP flow again as soon as it has sent a packet in
+// that flow.
 
 // firewallTable is the nftables table for firewall rules. Unlike the other tables, it is flushed
 // instead of recreated when the rules change, because it holds the sets of tracked UDP flows.
@@ -32,7 +33,7 @@ const (
 	maxUDPFlows = 1 << 18
 )
 
-// direction is the inbound or outbound direction of a machine's device.
+// direction describes one direction of the traffic on a machine's tap device: inbound or outbound.
 type direction struct {
 	out bool
 	// name is the name of the direction's chain.
@@ -52,8 +53,8 @@ type ipVersion struct {
 	etherType                 uint16
 	source, destination, size uint32
 	address                   nftables.SetDatatype
-	// flowSet is the name of the set of UDP flows. The set outlives the daemon, so a change to its
-	// layout needs a new name.
+	// flowSet is the name of the nftables set that tracks UDP flows. The set stays in the kernel
+	// across daemon restarts, so any change to its key format requires a new name.
 	flowSet string
 }
 
@@ -134,8 +135,8 @@ func verdict(j compiledRule) exprs {
 	return drop
 }
 
-// acceptNonInitial returns rules that accept packets which start no flow: non-IP traffic,
-// recognizable replies, and DHCP.
+// acceptNonInitial returns rules that accept the packets that do not start a flow. These are non-IP
+// traffic, packets that are recognizable as replies, and DHCP.
 func acceptNonInitial() []exprs {
 	const (
 		synAck, syn    = 0x12, 0x02
@@ -145,9 +146,9 @@ func acceptNonInitial() []exprs {
 	)
 	list := []exprs{
 		join(not(etherType(ipv4.etherType)), not(etherType(ipv6.etherType)), accept),
-		// Fragments after the first may pass, because they cannot be reassembled if the firewall
-		// drops the first. The exception is a fragment that overlaps the TCP header, which could
-		// rewrite its flags (RFC 1858).
+		// Accept all fragments except the first. If the firewall drops the first fragment, the
+		// later ones cannot be reassembled, so they are harmless. However, drop a later fragment
+		// that overlaps the TCP header, because it could rewrite the TCP flags (RFC 1858).
 		join(etherType(ipv4.etherType), protocol(tcp), fragment4(), exprs{equals([]byte{0, 1})}, drop),
 		join(etherType(ipv6.etherType), protocol(tcp), fragment6(), exprs{equals([]byte{0, 8})}, drop),
 		join(etherType(ipv4.etherType), fragment4(), not(exprs{equals([]byte{0, 0})}), accept),
@@ -186,8 +187,8 @@ func fragment6() exprs {
 	}
 }
 
-// deviceIn matches if the machine's device is in the given set of tap devices. If the boolean
-// argument is true, it matches if the device is not in the set.
+// deviceIn matches packets whose machine's tap device is in the given nftables set. If the boolean
+// argument is true, the match is inverted.
 func (d direction) deviceIn(taps *nftables.Set, none bool) exprs {
 	return exprs{
 		&expr.Meta{Key: d.device, Register: 1},
@@ -198,9 +199,10 @@ func (d direction) deviceIn(taps *nftables.Set, none bool) exprs {
 // flowKeyRegister is the first register of a flow key.
 const flowKeyRegister = unix.NFT_REG32_00
 
-// flowKey loads a UDP flow's key from the machine's point of view, so that it is the same in both
-// directions: the machine's device, address and port, and then the peer's address and port. Without
-// the device, a machine on a bridged network could open flows on behalf of other machines.
+// flowKey loads the lookup key of a UDP flow. The key consists of the machine's device, address and
+// port, followed by the peer's address and port. The machine always comes first, so the key is the
+// same in both directions. If the key lacked the device, a machine on a bridged network could open
+// flows on behalf of other machines.
 func (d direction) flowKey(v ipVersion) exprs {
 	own, other := v.source, v.destination
 	ownPort, otherPort := uint32(0), uint32(2)
@@ -226,8 +228,8 @@ func trackFlow(talks *nftables.Set) exprs {
 	return exprs{&expr.Dynset{SrcRegKey: flowKeyRegister, SetName: talks.Name, SetID: talks.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: udpFlowTimeout}}
 }
 
-// setBuilder creates the sets that rules look up, and accumulates errors. An anonymous set belongs
-// to one rule and is deleted with it.
+// setBuilder creates the nftables sets in which rules look up values, and accumulates any errors.
+// An anonymous set belongs to one rule and is deleted with that rule.
 type setBuilder struct {
 	conn  *nftables.Conn
 	table *nftables.Table
@@ -240,7 +242,8 @@ func (s *setBuilder) add(set *nftables.Set, elements []nftables.SetElement) *nft
 	return set
 }
 
-// udpFlows returns the set of UDP flows. An existing set keeps its elements.
+// udpFlows returns the nftables set that tracks UDP flows. If the set already exists, it keeps its
+// elements.
 func (s *setBuilder) udpFlows(v ipVersion) *nftables.Set {
 	return s.add(&nftables.Set{
 		Name: v.flowSet, Concatenation: true, Dynamic: true, HasTimeout: true, Timeout: udpFlowTimeout, Size: maxUDPFlows,

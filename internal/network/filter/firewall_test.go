@@ -16,7 +16,8 @@ import (
 
 const dbAddress = "10.7.0.3"
 
-// rule adds a firewall rule for the machines with the given member indexes.
+// rule adds a firewall rule for the given machines. Each machine is identified by its index in the
+// test network's member list.
 func (w *testbed) rule(r layout.Rule, machines ...int) {
 	for _, i := range machines {
 		r.Taps = append(r.Taps, w.network.Members[i].Tap)
@@ -231,8 +232,8 @@ func TestUDPReplies(t *testing.T) {
 	}
 }
 
-// TestExternalSpoofing checks that an external host with a machine's address is not treated as that
-// machine.
+// TestExternalSpoofing checks that an external host that spoofs a machine's address is not treated
+// as that machine.
 func TestExternalSpoofing(t *testing.T) {
 	w := newTestbed(t)
 	w.outside.Do(func() error {

@@ -22,12 +22,14 @@ var floatingIPFamilies = []nftables.TableFamily{nftables.TableFamilyIPv4, nftabl
 // adopts any rules left by an earlier daemon. FloatingIPs is safe for concurrent use.
 type FloatingIPs struct {
 	mu sync.Mutex
-	// exists is true if the tables exist. It is valid only once checked is true, because an earlier
-	// daemon may have created them.
+	// exists is true if the floating IP tables exist in nftables. An earlier daemon may have
+	// created the tables, so the value is valid only after the kernel has been queried. The checked
+	// field records whether that has happened.
 	exists, checked bool
 }
 
-// Apply replaces the rules with those for the floating IPs of local machines.
+// Apply replaces the floating IP rules in nftables with rules for the floating IPs of this server's
+// machines.
 func (a *FloatingIPs) Apply(networks []layout.Network) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -19,17 +19,19 @@ const (
 	arpBurst     = 400
 )
 
-// The daemon answers DNS queries, DHCP requests and router solicitations. These limits apply to each
-// workload's NIC, in packets, so that a flood neither fills the shared sockets nor costs the daemon CPU time.
+// These constants limit the rate of DNS queries, DHCP requests and router solicitations from each
+// workload's NIC, in packets. The daemon answers these requests. Without the limits, a flood would
+// fill the sockets that all workloads share, and would consume the daemon's CPU time.
 const (
 	dnsPerSecond, dnsBurst   = 1000, 2000
 	dhcpPerSecond, dhcpBurst = 20, 50
 )
 
-// floodRules returns rules that rate-limit a workload's ARP and neighbour discovery (RFC 4861), its
-// DHCP requests and router solicitations, and its DNS queries to the gateway. The argument named
-// unmanaged matches NICs on bridged networks whose addresses Argon does not assign. DHCP is not
-// limited on those NICs, because the workload may be that network's DHCP server or relay.
+// floodRules returns rules that rate-limit three kinds of traffic from a workload: ARP and
+// neighbour discovery (RFC 4861), DHCP requests and router solicitations, and DNS queries to the
+// gateway. The last argument is a condition that matches NICs on bridged networks where Argon does
+// not assign addresses. DHCP is not limited on those NICs, because the workload may be that
+// network's DHCP server or relay.
 func floodRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network, unmanaged exprs) ([]exprs, error) {
 	tooManyARP, errARP := overRate(c, t, "asked", arpPerSecond, arpBurst)
 	tooManyDHCP, errDHCP := overRate(c, t, "dhcp_rate", dhcpPerSecond, dhcpBurst)
@@ -57,8 +59,8 @@ func floodRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network, 
 	}, nil
 }
 
-// overRate adds a set with a token bucket for each device, and returns a condition that holds when
-// the packet's device exceeds the rate.
+// overRate adds an nftables set that holds a token bucket for each device. It returns a condition
+// that matches a packet if the packet's device exceeds the rate.
 func overRate(c *nftables.Conn, t *nftables.Table, name string, perSecond uint64, burst uint32) (exprs, error) {
 	buckets := &nftables.Set{
 		Table: t, Name: name, Dynamic: true, HasTimeout: true, Timeout: time.Minute, KeyType: nftables.TypeIFName,

@@ -14,8 +14,8 @@ import (
 )
 
 // This file is the IPv6 part of antiSpoof. IPv6 resolves addresses with ICMPv6 neighbour discovery
-// (RFC 4861) instead of ARP, and each machine has self-assigned link-local addresses in addition to
-// its assigned one.
+// (RFC 4861) instead of ARP. In addition to the address that Argon assigns, each machine has
+// link-local addresses that it chooses itself.
 
 // The packet fields that the rules inspect.
 var (
@@ -120,7 +120,7 @@ func addressIs(a netip.Addr, at packetField) exprs {
 // linkLocal matches a link-local address.
 func linkLocal(at packetField) exprs { return inPrefix(netip.MustParsePrefix("fe80::/10"), at) }
 
-// nextHeader matches if the protocol's header directly follows the IPv6 header.
+// nextHeader matches if the header of protocol p directly follows the IPv6 header.
 func nextHeader(p byte) exprs {
 	return exprs{packetField{networkHeader, 6, 1}.load(1), equals([]byte{p})}
 }

@@ -43,7 +43,7 @@ func newTestbed6(t *testing.T) *testbed {
 	return w
 }
 
-// TestFilterIPv6 is TestFilter for IPv6.
+// TestFilterIPv6 is the IPv6 version of TestFilter.
 func TestFilterIPv6(t *testing.T) {
 	w := newTestbed6(t)
 	outside := listen(t, w.outside, "["+externalAddress6+"]:80")

@@ -16,10 +16,10 @@ import (
 
 // This file translates floating IPs to machine addresses.
 //
-// Traffic that arrives on the bridge to the floating IP's network is translated statelessly: each
-// inbound packet's destination is rewritten to the machine's address, and each reply's source to
-// the floating IP. Connections therefore survive when the machine and its floating IP move to
-// another server.
+// A floating IP belongs to an external network, which the server reaches through a bridge. Traffic
+// that arrives on that bridge is translated statelessly. Each inbound packet's destination is
+// rewritten to the machine's address, and each reply's source is rewritten to the floating IP.
+// Connections therefore survive when the machine and its floating IP move to another server.
 //
 // Machines in Argon's networks and the server itself can also reach a floating IP. Their traffic
 // uses the kernel's stateful NAT instead, which returns replies along the path that the requests
@@ -63,8 +63,8 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 			join(receiver, v.transport(2), mapLookup(m.inPort, keyAddress, keyAddress), redirect),
 		)
 	}
-	// Hairpin NAT: machines on the same network would otherwise reply directly, bypassing the
-	// translation.
+	// Apply hairpin NAT. Without it, a machine would reply directly to a client on the same
+	// network, and the reply would bypass the address translation.
 	back := chain("back_inside", nat, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
@@ -84,12 +84,13 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	return nil
 }
 
-// dropStaleAdvertisements returns a rule that drops a neighbour advertisement for a floating IP
-// that is no longer on any tap device. The rule is needed because the kernel answers for an IPv6
-// floating IP as long as its proxy NDP entry exists, whether or not a device has the address.
+// dropStaleAdvertisements returns a rule that drops neighbour advertisements for a floating IP that
+// is no longer on any tap device. The rule is needed because the kernel answers solicitations for
+// an IPv6 floating IP as long as its proxy NDP entry exists, even if no device has the address.
 //
 // The rule uses a FIB lookup to check whether the address is local. A FIB lookup works only on a
-// packet's destination, so the rule temporarily writes the target address into that field.
+// packet's destination address, so the rule temporarily copies the advertised address into the
+// destination field.
 func dropStaleAdvertisements(ours *nftables.Set) exprs {
 	const receiver, address, kind = unix.NFT_REG32_00, unix.NFT_REG32_04, unix.NFT_REG32_08
 	have := func(from uint32) *expr.Payload {
@@ -107,8 +108,9 @@ func ndpTargetIn(these *nftables.Set) exprs {
 	return exprs{ndpTarget.load(1), &expr.Lookup{SourceRegister: 1, SetName: these.Name, SetID: these.ID}}
 }
 
-// floatingIPForwardRules returns rules that forward translated traffic to machines, from outside
-// and from other networks, and the replies to it.
+// floatingIPForwardRules returns rules that forward floating IP traffic to machines after NAT. They
+// cover traffic from external hosts and from other Argon networks, as well as the machines'
+// replies.
 func floatingIPForwardRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network) (ways []exprs, err error) {
 	v := ipv4
 	if t.Family == nftables.TableFamilyIPv6 {
@@ -140,7 +142,8 @@ func (v ipVersion) floatingIPs(list []layout.FloatingIP) (own []layout.FloatingI
 }
 
 // setOf adds an nftables set with one address for each floating IP in list. The callback argument
-// selects which address to add: either the floating IP or its machine's address.
+// selects which address to add: either the floating IP itself, or the address of the machine that
+// it forwards to.
 func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list []layout.FloatingIP, end func(layout.FloatingIP) netip.Addr) (*nftables.Set, error) {
 	set := &nftables.Set{Table: t, Name: name, KeyType: v.address}
 	var all []nftables.SetElement
@@ -223,18 +226,21 @@ func (v ipVersion) result() uint32      { return v.keyProtocol() + 2 }
 var (
 	loadInputDevice  = exprs{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: keyDevice}}
 	loadOutputDevice = exprs{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: keyDevice}}
-	// loadRouteDevice loads the output device with a FIB lookup, ahead of the routing decision. The
-	// device is needed that early in order to exempt the packet from connection tracking, which is
-	// possible only before the packet has been tracked.
+	// loadRouteDevice uses a FIB lookup to load a packet's output device before the kernel makes
+	// its routing decision. The rules need the device to exempt the packet from connection
+	// tracking. That exemption must be made before the packet is tracked, which is earlier than
+	// routing.
 	loadRouteDevice = exprs{&expr.Fib{Register: keyDevice, ResultOIFNAME: true, FlagDADDR: true}}
 )
 
-// key loads the address at the given header offset into the key.
+// key loads the IP address at the given header offset into the registers that hold the map lookup
+// key.
 func (v ipVersion) key(at uint32) exprs {
 	return exprs{packetField{networkHeader, at, v.size}.load(keyAddress)}
 }
 
-// transport loads the protocol, and the port at the given offset, into the key.
+// transport loads the packet's protocol number and a port into the registers that hold the map
+// lookup key. The port is read at the given offset.
 func (v ipVersion) transport(at uint32) exprs {
 	return exprs{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: v.keyProtocol()},
@@ -242,7 +248,8 @@ func (v ipVersion) transport(at uint32) exprs {
 	}
 }
 
-// mapLookup looks up a key in a map. The rule ends if there is no match.
+// mapLookup looks up a key in an nftables map. If the key is not in the map, the rest of the rule
+// is skipped.
 func mapLookup(in *nftables.Set, key, answer uint32) exprs {
 	return exprs{&expr.Lookup{SourceRegister: key, DestRegister: answer, IsDestRegSet: true, SetName: in.Name, SetID: in.ID}}
 }
@@ -251,9 +258,10 @@ func mapLookup(in *nftables.Set, key, answer uint32) exprs {
 func (v ipVersion) write(from, at uint32) exprs {
 	sum := uint32(10)
 	if v == ipv6 {
-		// The IPv6 header has no checksum, but the nftables library updates the transport checksum
-		// only together with a header checksum. Point the header checksum at the address field: the
-		// kernel writes the checksum first, and the new address then overwrites it.
+		// The nftables library updates the transport checksum only if it also updates an IP header
+		// checksum, but the IPv6 header has no checksum. As a workaround, use the offset of the
+		// address field as the header checksum's offset. This is harmless, because the kernel
+		// writes the checksum first and then overwrites it with the new address.
 		sum = at
 	}
 	return exprs{&expr.Payload{

@@ -27,7 +27,7 @@ func nft(t *testing.T, h *networktest.Host, args ...string) []byte {
 	return stdout.Bytes()
 }
 
-// everyFeature returns networks that need every kind of rule in this package.
+// everyFeature returns test networks that together use every kind of rule in this package.
 func everyFeature() []layout.Network {
 	addr := netip.MustParseAddr
 	tap, tap2 := layout.TapName("web", mac), layout.TapName("db", mac)

@@ -15,9 +15,10 @@ import (
 // vxlans is the prefix of the names of VXLAN devices (layout.Network.Tunnel).
 const vxlans = layout.Prefix + "v"
 
-// closeClusterPorts drops TCP segments from workloads to the cluster ports of any server. It
-// filters at the workload's device, so it covers overlay and bridged networks alike, and runs
-// before NAT replaces the source with this server's address.
+// closeClusterPorts drops TCP segments from workloads to the cluster ports, on which servers listen
+// for each other and for administrators. The rule filters at the workload's device, so it covers
+// both overlay and bridged networks. It also runs before NAT replaces the source address with this
+// server's address.
 func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) error {
 	ports := &nftables.Set{Table: t, Name: "cluster_ports", KeyType: nftables.TypeInetService}
 	var elements []nftables.SetElement

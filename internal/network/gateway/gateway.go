@@ -14,14 +14,15 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// StartFunc starts a service on a network's bridge. now returns the network's current state. The
-// service runs until it is closed.
+// StartFunc starts a service on a network's bridge. The callback argument returns the network's
+// current state. The service runs until it is closed.
 type StartFunc func(now func() layout.Network) (io.Closer, error)
 
 // DeviceStartFunc is like StartFunc, but starts a service on one of the network's devices.
 type DeviceStartFunc func(device string, now func() layout.Network) (io.Closer, error)
 
-// Set runs one kind of service for each network. It is safe for concurrent use.
+// Set runs one kind of gateway service, such as DHCP or DNS, on each network. It is safe for
+// concurrent use.
 type Set struct {
 	devices func(layout.Network) []string
 	start   DeviceStartFunc

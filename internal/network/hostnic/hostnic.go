@@ -1,12 +1,13 @@
 // Package hostnic puts a host's NICs into bridges, so that machines can join the network that the
 // server itself is on.
 //
-// It moves a NIC's addresses and routes to a bridge and back, and rolls back if that disconnects
-// the server. Package fabric attaches the machines, and handles bridges that Argon did not create.
+// It moves a NIC's addresses and routes to a bridge and back, and rolls back a move that
+// disconnects the server. Package fabric attaches the machines, and handles bridges that Argon did
+// not create.
 //
 // plan.go computes the steps, kernel.go executes them, probe.go checks connectivity, and this file
-// decides when. The addresses are recorded only in the kernel. Bridges do not survive a reboot, so
-// a state file lists the NICs that should have one.
+// decides when to run them. The addresses are recorded only in the kernel. Bridges do not survive a
+// reboot, so a state file lists the NICs that should have a bridge.
 package hostnic
 
 import (
@@ -28,8 +29,9 @@ import (
 )
 
 const (
-	// checkInterval is how often a bridged NIC is checked for addresses. The host's network manager
-	// may assign an address to the NIC again after it was moved to the bridge.
+	// checkInterval is how often a bridged NIC is checked for addresses. The check is needed
+	// because the host's network manager may assign an address to the NIC again after Argon has
+	// moved that address to the bridge.
 	checkInterval = 10 * time.Second
 	// retryDelay is the delay before another attempt to bridge a NIC. Each attempt may briefly cut
 	// the server off.
@@ -45,7 +47,7 @@ type DesiredState struct {
 
 // Options configures NICs. All fields are required.
 type Options struct {
-	// ServerID marks the bridges as this server's.
+	// ServerID returns this server's ID, which is used to tag the bridges that this server creates.
 	ServerID func() string
 	// StateFile is the path of the file that records the bridged NICs.
 	StateFile string
@@ -59,7 +61,7 @@ type NICs struct {
 	mu sync.Mutex
 	// records holds the contents of the state file, by NIC.
 	records map[string]nicRecord
-	// problems holds the reason why each failed NIC has no bridge.
+	// problems holds, for each NIC that could not be bridged, the reason for the failure.
 	problems map[string]problem
 }
 
@@ -77,13 +79,13 @@ type problem struct {
 	since time.Time
 }
 
-// New returns a NICs that is not running yet.
+// New returns a NICs value, which manages a server's bridged NICs. It is not running yet.
 func New(o Options) *NICs {
 	return &NICs{opts: o, records: map[string]nicRecord{}, problems: map[string]problem{}}
 }
 
-// Restore recreates the bridges that were lost in a reboot, and rolls back those that were never
-// confirmed. Call it before the server needs its network.
+// Restore recreates the bridges that were lost in a reboot. It rolls back any bridge whose
+// connectivity was never confirmed. Call Restore before the server needs its network.
 func (c *NICs) Restore(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,8 +109,8 @@ func (c *NICs) Restore(ctx context.Context) error {
 	return err
 }
 
-// Run creates the desired bridges and removes all others until ctx is done. The bridges then remain
-// for the next daemon.
+// Run creates the desired NIC bridges and removes the NIC bridges that are no longer desired, until
+// ctx is done. When Run returns, the bridges stay in place for the next daemon.
 func (c *NICs) Run(ctx context.Context, wanted func() (DesiredState, <-chan struct{})) error {
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()

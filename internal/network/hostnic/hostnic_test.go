@@ -24,7 +24,8 @@ const (
 	bridge             = "argonl5"
 )
 
-// testbed is a server whose only NIC connects to another server, which routes to a remote address.
+// testbed is a test topology with two servers. The only NIC of the first server connects to the
+// second server. The second server acts as the router to a remote address.
 type testbed struct {
 	server, other *networktest.Host
 	notes         string

@@ -140,9 +140,9 @@ func (k kernel) do(s Step) error {
 	return nil
 }
 
-// permanentAddr returns a copy of an address with no expiry time, for use on another device. The
-// copy must not expire, because the DHCP client that leased the address does not know about that
-// device and would not renew the address there.
+// permanentAddr returns a copy of an IP address without its expiry time, so that the address can be
+// moved to another device. The DHCP client that leased the address does not know about the new
+// device, and would not renew the address there.
 func permanentAddr(a netlink.Addr) *netlink.Addr {
 	b := &netlink.Addr{IPNet: a.IPNet, Peer: a.Peer, Broadcast: a.Broadcast, Scope: a.Scope}
 	if a.IP.To4() == nil {

@@ -72,8 +72,9 @@ func (c Config) text() string {
 	return fmt.Sprint(all)
 }
 
-// TestPlan checks that the host keeps all its addresses and routes after every step, and that both
-// completing and rolling back from there reach the right state.
+// TestPlan checks that the host keeps all its addresses and routes after every step of a move
+// between NIC and bridge. It also checks that, after any step, the move can be either completed or
+// rolled back to the correct state.
 func TestPlan(t *testing.T) {
 	all, none := initialHost().Configs[OnNIC].text(), Config{}.text()
 	rapid.Check(t, func(t *rapid.T) {

@@ -8,8 +8,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// This file checks that a server still has connectivity after a change, by probing peers that
-// responded before it.
+// This file checks that a server still has connectivity after a network change. It probes the peers
+// that responded before the change.
 
 const (
 	// maxProbes is the maximum number of peers that are probed after a change. maxCandidates is the
@@ -22,9 +22,10 @@ const (
 	timeout = 2 * time.Second
 )
 
-// findProbes returns a connectivity probe for each of the given server addresses that responds now.
-// If no server responds, it returns probes for the routers that respond instead. An empty result
-// means that the host has no connectivity that a change could break.
+// findProbes returns one connectivity probe for each of the given servers that currently responds.
+// If no server responds, findProbes falls back to the host's routers, and returns one probe for
+// each router that responds. An empty result means that the host has no connectivity that a change
+// could break.
 func (k kernel) findProbes(ctx context.Context, servers []string, h Host) (list []func(context.Context) bool) {
 	for _, at := range servers[:min(len(servers), maxCandidates)] {
 		answers := func(ctx context.Context) bool { return connects(ctx, at) }

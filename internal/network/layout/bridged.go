@@ -8,7 +8,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// This file holds the specifics of bridged networks, which exist independently of Argon.
+// This file holds the code that is specific to bridged networks. Such a network attaches machines
+// to a LAN that exists independently of Argon.
 
 // nicBridges matches the names of the bridges that are created for NICs.
 var nicBridges = regexp.MustCompile(`^` + Prefix + `l[0-9]+$`)
@@ -25,8 +26,8 @@ func lanDevice(n *argonv1.Network) string {
 	return fmt.Sprintf("%sl%d", Prefix, n.GetVni())
 }
 
-// NICBridges returns the bridges to create, by NIC name. They are the same on every server that has
-// such a NIC.
+// NICBridges returns the names of the bridges to create, keyed by NIC name. A NIC's bridge has the
+// same name on every server that has a NIC of that name.
 func NICBridges(st *catalog.State) map[string]string {
 	all := map[string]string{}
 	for n := range st.Networks.Values() {
@@ -57,8 +58,8 @@ func (n Network) Switch() string {
 	return n.Bridge()
 }
 
-// DHCPTaps returns the devices of the local machines whose DHCP requests must not reach the LAN,
-// where other servers would also answer them.
+// DHCPTaps returns the tap devices of the local machines whose DHCP requests must be kept off the
+// LAN. Otherwise other servers on the LAN would also answer those requests.
 func (n Network) DHCPTaps() (taps []string) {
 	if n.LAN == "" || !n.Managed() {
 		return nil

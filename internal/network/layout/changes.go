@@ -26,8 +26,8 @@ func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 	return (near(was) || near(is)) && !proto.Equal(networkFields(was), networkFields(is))
 }
 
-// ChangedByServer is like ChangedBy, but for a change to a server's record. Only the server's
-// addresses, ports and public key matter, because other servers use them.
+// ChangedByServer reports whether a change to a server's record may affect the networks. Only the
+// server's addresses, ports and public key matter, because other servers use them.
 func ChangedByServer(was, is *argonv1.Server) bool {
 	return was.GetAddress() != is.GetAddress() || was.GetDataAddress() != is.GetDataAddress() ||
 		configuredPorts(was) != configuredPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
@@ -51,10 +51,11 @@ func networkFields(m *argonv1.Machine) *argonv1.Machine {
 	}
 }
 
-// Update incrementally recomputes a server's networks, as returned by [Of]. list is the previous
-// result. Since it was computed, nothing may have changed except floating IPs and the machines
-// listed in changes. The cost is proportional to the number of changes, which matters because every
-// server in a network processes each migration in that network.
+// Update incrementally recomputes a server's networks, as returned by [Of]. The first argument is
+// the previous result. The caller must ensure that only floating IPs and the given machines have
+// changed since that result was computed. The cost is proportional to the number of changed
+// machines. A low cost matters because every server in a network processes each migration in that
+// network.
 func Update(list []Network, st *catalog.State, serverID string, changes []Change) []Network {
 	var next []Network
 	for _, n := range joined(st, serverID) {
@@ -109,7 +110,8 @@ func (n *Network) updateRules(st *catalog.State, serverID string, changes []Chan
 	}
 }
 
-// updatePeers rechecks whether the affected servers still take part in an encrypted network.
+// updatePeers updates the list of servers in an encrypted network. It rechecks only the servers
+// that are affected by the given machine changes.
 func (n *Network) updatePeers(st *catalog.State, serverID string, changes []Change) {
 	if !n.Encrypted {
 		return

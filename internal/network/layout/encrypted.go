@@ -23,22 +23,23 @@ const (
 	InnerPort = 7446
 )
 
-// EncryptedMTU subtracts WireGuard's overhead, so that links between servers need no larger MTU
-// than for other networks.
+// EncryptedMTU is the MTU of encrypted networks. It is reduced by WireGuard's overhead, so that an
+// encrypted network does not require a larger MTU on the links between servers.
 const EncryptedMTU = MTU - 80
 
-// InnerMTU is the MTU of the WireGuard device. It fits an encrypted network's packets in VXLAN over
-// IPv6.
+// InnerMTU is the MTU of the WireGuard device. It is large enough for an encrypted network's
+// packets after they are encapsulated in VXLAN over IPv6.
 const InnerMTU = EncryptedMTU + 70
 
-// Inner contains the servers' addresses inside the WireGuard tunnel.
+// Inner is the IPv6 prefix of the addresses that servers use inside the WireGuard tunnel.
 var Inner = netip.MustParsePrefix("fd61:7267:6f6e::/48")
 
 // Peer is another server that shares an encrypted network with this one.
 type Peer struct {
 	// Key is the server's public key, in base64.
 	Key string
-	// Address is the server's endpoint, and Inner its address inside the tunnel.
+	// Address is the IP address of the server's WireGuard endpoint. Inner is the server's address
+	// inside the WireGuard tunnel.
 	Address, Inner netip.Addr
 }
 
@@ -50,7 +51,8 @@ func (n Network) MTU() int {
 	return MTU
 }
 
-// InnerAddress returns a server's address in Inner, which is derived from its ID.
+// InnerAddress returns a server's address inside the WireGuard tunnel. The address is derived from
+// the server's ID and lies in the Inner prefix.
 func InnerAddress(serverID string) netip.Addr {
 	sum := sha256.Sum256([]byte(serverID))
 	a := Inner.Addr().As16()
@@ -68,10 +70,10 @@ func WireGuard(serverID string) string {
 // Mark returns the alias prefix of every device that a server has created.
 func Mark(serverID string) string { return "argon server " + serverID + ", " }
 
-// tunnelEndpoint returns the tunnel endpoint at which one server reaches another in a network, or
-// the zero address if there is none. There is no endpoint if the two servers use different address
-// families: the kernel would reject FDB entries for such an endpoint, and that failure would stop
-// the network for all workloads.
+// tunnelEndpoint returns the VXLAN endpoint address at which one server reaches another in a
+// network. It returns the zero address if there is no usable endpoint. An endpoint is unusable if
+// the two servers use different address families. The kernel would reject FDB entries for such an
+// endpoint, and that failure would stop the network for all workloads.
 func tunnelEndpoint(st *catalog.State, networkID, fromID, toID string) netip.Addr {
 	s := st.Servers.Get(toID)
 	if s != nil && st.Networks.Get(networkID).GetSpec().GetOverlay().GetEncrypted() {

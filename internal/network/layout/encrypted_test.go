@@ -9,8 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestEncrypted checks that a server knows the keys of an encrypted network's current and incoming
-// peers, and reaches their machines through inner addresses.
+// TestEncrypted checks that a server knows the WireGuard keys of the other servers in an encrypted
+// network, including servers that are about to receive a machine. It also checks that remote
+// machines are reached through the servers' addresses inside the WireGuard tunnel.
 func TestEncrypted(t *testing.T) {
 	st := catalog.NewState()
 	for i, id := range []string{"a", "b", "c", "d", "new"} {

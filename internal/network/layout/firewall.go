@@ -71,8 +71,8 @@ func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
 	return is
 }
 
-// addMachine adds a machine to the rule if the rule's selectors match it, either as a machine that
-// the rule applies to or as a remote peer.
+// addMachine adds a machine to the firewall rule if the rule's selectors match the machine. The
+// machine can match in two roles: as a machine that the rule applies to, or as a remote peer.
 func (r *Rule) addMachine(s *argonv1.FirewallRuleSpec, serverID string, m *argonv1.Machine) {
 	machines, others := record.Sides(s)
 	about, peer := record.MatchesPeers(machines, m), len(others) > 0 && record.MatchesPeers(others, m)

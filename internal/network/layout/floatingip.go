@@ -8,8 +8,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// FloatingIP is an address in an external network that is forwarded to a machine on this server.
-// The server claims the address in that network, or will do so once the machine has migrated here.
+// FloatingIP is an address in an external network whose traffic is forwarded to a machine on this
+// server. This server receives the traffic for the address, or will receive it once the machine has
+// migrated here.
 type FloatingIP struct {
 	Name string
 	IP   netip.Addr
@@ -27,9 +28,10 @@ type FloatingIP struct {
 	Router Router
 	// Ports lists the forwarded ports. Empty means all ports.
 	Ports []FloatingIPPort
-	// Incoming is true while the machine is migrating here and the source server still claims the
-	// address. NAT must already be set up here, because the machine's packets need the floating IP
-	// as their source from the moment the machine resumes. Otherwise its connections break.
+	// Incoming is true while the machine is migrating to this server and the source server still
+	// holds the floating IP. NAT must already be set up on this server, because the machine's
+	// packets need the floating IP as their source from the moment the machine resumes. Without
+	// NAT, the machine's connections would break.
 	Incoming bool
 	// OutgoingMigration is the ID of the migration that is moving the machine off this server, or
 	// empty.
@@ -76,8 +78,8 @@ func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 	}
 }
 
-// ActiveFloatingIPs returns the floating IPs that this server currently claims, across all
-// networks. It omits those of machines that are still migrating here.
+// ActiveFloatingIPs returns the floating IPs that this server currently holds, across all networks.
+// It omits the floating IPs of machines that are still migrating to this server.
 func ActiveFloatingIPs(networks []Network) []FloatingIP {
 	return slices.DeleteFunc(FloatingIPs(networks), func(a FloatingIP) bool { return a.Incoming })
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// A server claims the floating IPs of its own machines, except for machines that are still
-// migrating to it or that are in an isolated network.
+// A server holds the floating IPs of the machines that it runs. This excludes machines that are
+// still migrating to the server, and machines in an isolated network.
 func TestFloatingIPs(t *testing.T) {
 	st := catalog.NewState()
 	network := func(id string, number uint32, spec *argonv1.NetworkSpec) {
@@ -74,8 +74,8 @@ func TestFloatingIPs(t *testing.T) {
 	}
 }
 
-// A server peers with the routers of the networks that it is connected to, regardless of which
-// machines it runs.
+// A server has BGP sessions with the routers of all external networks that it is connected to,
+// regardless of which machines it runs.
 func TestRouters(t *testing.T) {
 	st := catalog.NewState()
 	for bridge, peer := range map[string]*argonv1.BgpPeer{"br0": {Address: "192.0.2.1", As: 64513, OwnAs: 64512, Password: "secret"}, "br1": nil, "br2": {Address: "198.51.100.1", As: 1, OwnAs: 1}} {

@@ -1,8 +1,9 @@
-// Package layout computes one server's view of the machine networks: which networks it takes part
-// in, and which members they have on which servers.
+// Package layout computes the machine networks as one server sees them: which networks the server
+// takes part in, which machine interfaces each network has, and which server each interface is on.
 //
-// It is a pure function from catalog records to the plain values that packages fabric, dhcp, dns
-// and filter consume. It also defines the names of the host's devices. It has no side effects.
+// The computation is a pure function from catalog records to the plain values that packages fabric,
+// dhcp, dns and filter consume. The package also defines the names of the host's devices. It has no
+// side effects.
 package layout
 
 import (
@@ -34,37 +35,42 @@ const MTU = 1400
 // covers 20 ms at that rate, and is at least large enough for one unsegmented (GSO) packet.
 func Burst(rate uint64) uint32 { return uint32(min(max(rate/50, 128<<10), math.MaxUint32)) }
 
-// Network is one server's view of a network in which that server has machines or is about to
-// receive one.
+// Network describes a network as one server sees it. The server runs machines in that network, or
+// is about to receive such a machine.
 type Network struct {
 	ID, Name string
 	Number   uint32
-	// LAN is the host bridge of a bridged network (see bridged.go). With a VLAN, it may also be a
-	// NIC. It is empty for an overlay network. Most of the remaining fields apply only to overlays.
+	// LAN is the name of the host bridge of a bridged network (see bridged.go). If the network uses
+	// a VLAN, LAN may name a NIC instead. LAN is empty for an overlay network. Most of the
+	// remaining fields apply only to overlays.
 	LAN  string
 	VLAN uint32
 	// Subnets holds the network's address ranges.
 	Subnets []netip.Prefix
 	// Router is the default gateway of a bridged network. If it is zero, machines get none.
 	Router netip.Addr
-	// Isolated networks have no outbound access. With NAT, outbound traffic gets the server's
-	// address.
+	// Isolated is true if the network has no outbound access. NAT is true if outbound traffic gets
+	// the server's address as its source.
 	Isolated, NAT bool
 	// Encrypted is true if the network's traffic between servers is encrypted. Peers lists the
 	// other servers.
 	Encrypted bool
 	Peers     []Peer
-	// Members holds the network's machine interfaces on all servers: first those with a device on
-	// this server, then the others, each group sorted by MAC address. Updates holds newer entries
-	// that override those in Members. An entry in Updates with an empty Machine field marks a
-	// deletion. Use the All or LocalMembers method to read the combined list.
+	// Members holds the network's machine interfaces on all servers. The interfaces with a device
+	// on this server come first, followed by all others. Each of the two groups is sorted by MAC
+	// address.
+	//
+	// Updates holds newer entries that override the entries in Members. An entry in Updates with an
+	// empty Machine field marks a deletion. Use the All or LocalMembers method to read the combined
+	// list.
 	Members, Updates []Member
 	// Rules holds the firewall rules in evaluation order.
 	Rules []Rule
-	// Servers holds the addresses of all other servers, which may send the network's tunnel
-	// traffic.
+	// Servers holds the addresses of all other servers. These addresses are allowed to send the
+	// network's VXLAN traffic.
 	Servers []netip.Addr
-	// Underlay is the same for all networks of a server.
+	// Underlay describes the servers' own addresses and ports. It is the same for all networks of a
+	// server.
 	Underlay Underlay
 	// FloatingIPs holds the floating IPs of the network's machines on this server.
 	FloatingIPs []FloatingIP
@@ -72,7 +78,8 @@ type Network struct {
 
 // Member is one interface in a network.
 type Member struct {
-	// Machine is the machine's name. App is the app's name if the machine is an instance.
+	// Machine is the name of the workload that owns the interface. If the workload is an instance
+	// of an app, App is the app's name.
 	Machine   string
 	App       string
 	MAC       string
@@ -133,7 +140,8 @@ func VethPeerName(instanceID, mac string) string {
 	return Prefix + "e" + strings.TrimPrefix(TapName(instanceID, mac), tapPrefix)
 }
 
-// TapName returns the name of a machine's interface on its host. Linux allows 15 bytes.
+// TapName returns the name of the host's tap device for a machine's interface. Linux limits device
+// names to 15 bytes.
 func TapName(machineID, mac string) string {
 	sum := sha256.Sum256([]byte(machineID + "/" + mac))
 	return tapPrefix + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:9])

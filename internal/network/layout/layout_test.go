@@ -11,8 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// TestOf checks that a server knows the networks of its current and incoming machines, with all
-// their members.
+// TestOf checks that Of returns the networks of the machines that are on a server or migrating to
+// it. Each returned network must list all of its machine interfaces.
 func TestOf(t *testing.T) {
 	st := catalog.NewState()
 	for i, id := range []string{"a", "b", "c"} {

@@ -45,7 +45,8 @@ func (n Network) LocalMembers() (list []Member) {
 	return list
 }
 
-// firstRemote returns the index of the first member without a local device.
+// firstRemote returns the index in Members of the first interface that has no device on this
+// server.
 func (n Network) firstRemote() int {
 	if i := slices.IndexFunc(n.Members, func(m Member) bool { return m.Tap == "" }); i >= 0 {
 		return i
@@ -95,9 +96,9 @@ func (n *Network) addUpdates(updates map[string]Member) {
 	}
 }
 
-// Since returns the old and new entries of the interfaces that differ between n and old, an earlier
-// version of the same network. ok is false if the two versions do not share the same Members slice,
-// in which case anything may have changed.
+// Since compares n with an earlier version of the same network. It returns the old and the new
+// entry of each interface that has changed. The boolean result is false if the two versions do not
+// share the same Members slice. In that case anything may have changed.
 func (n Network) Since(old Network) (were, are []Member, ok bool) {
 	if len(n.Members) == 0 || len(n.Members) != len(old.Members) || &n.Members[0] != &old.Members[0] {
 		return nil, nil, false

@@ -20,8 +20,9 @@ type Router struct {
 	Hops uint8
 }
 
-// Routers returns the BGP peers of the networks that a server is connected to, even if it has no
-// floating IP yet. A session takes seconds to establish, and a machine may arrive at any time.
+// Routers returns the BGP peers of the networks that a server is connected to, even if the server
+// has no floating IP yet. BGP sessions are set up in advance because a session takes seconds to
+// establish, and a machine may move to the server at any time.
 func Routers(st *catalog.State, serverID string) (list []Router) {
 	server := st.Servers.Get(serverID)
 	for n := range st.Networks.Values() {

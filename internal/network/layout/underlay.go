@@ -45,12 +45,14 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	return Underlay{Local: local.Unmap().WithZone(""), Addresses: slices.Compact(u.Addresses), Ports: slices.Compact(u.Ports)}
 }
 
-// IsClusterPort reports whether a TCP endpoint is a cluster port of a server.
+// IsClusterPort reports whether a TCP endpoint is one on which a server listens for other servers
+// or for administrators.
 func (u Underlay) IsClusterPort(to netip.AddrPort) bool {
 	return slices.Contains(u.Ports, to.Port()) && slices.Contains(u.Addresses, to.Addr().Unmap())
 }
 
-// configuredPorts returns the ports that flags of `argon server` can change.
+// configuredPorts returns those of a server's ports that are configurable with flags of `argon
+// server`.
 func configuredPorts(s *argonv1.Server) [4]uint16 {
 	return [4]uint16{uint16(s.GetApiPort()), uint16(s.GetDataPort()), uint16(s.GetPeerPort()), uint16(s.GetEtcdPort())}
 }

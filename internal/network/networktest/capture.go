@@ -21,9 +21,9 @@ func Open(t testing.TB, name string) *Host {
 	return &Host{t: t, file: f}
 }
 
-// Capture starts searching the packets that pass through a device for the given bytes. An empty
-// device name means all devices. The returned function reports whether the bytes have been seen so
-// far.
+// Capture starts a packet capture on a device, and searches the captured packets for the given
+// bytes. An empty device name means all devices. The returned function reports whether the bytes
+// have been seen so far.
 func (h *Host) Capture(device string, what []byte) (heard func() bool) {
 	h.t.Helper()
 	const everything = unix.ETH_P_ALL<<8 | unix.ETH_P_ALL>>8 // in network byte order

@@ -1,5 +1,5 @@
-// Package networktest provides network namespaces that simulate hosts and machines without
-// processes. They are released when the test process exits.
+// Package networktest simulates hosts and machines as network namespaces, without starting any
+// processes. The namespaces are released when the test process exits.
 package networktest
 
 import (

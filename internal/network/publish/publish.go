@@ -1,8 +1,8 @@
 // Package publish connects the published ports in the catalog to a server's guests.
 //
-// It derives the publications from the records, tracks the local address behind each guest port,
-// and records the ports that this server cannot open. Listening and forwarding belong in
-// internal/network, and internal/rpc decides which ports may be published.
+// It derives the list of published ports from the catalog's records, tracks the local address
+// behind each guest port, and records the ports that this server cannot open. Listening and
+// forwarding belong in internal/network, and internal/rpc decides which ports may be published.
 package publish
 
 import (
@@ -167,7 +167,7 @@ func (c *Closed) update(p network.Publication, err error) {
 	}
 }
 
-// List returns the closed ports in sorted order.
+// List returns the published ports that this server cannot open, in sorted order.
 func (c *Closed) List() []*argonv1.ClosedPort {
 	c.mu.Lock()
 	defer c.mu.Unlock()

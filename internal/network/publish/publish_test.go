@@ -58,7 +58,8 @@ func TestPublications(t *testing.T) {
 	}
 }
 
-// A port that is in use is listed until it is free, and both transitions emit an event.
+// A published port that cannot be opened because it is in use stays in the Closed list until it is
+// free. Adding the port to the list and removing it each emit an event.
 func TestClosed(t *testing.T) {
 	events := catalog.NewEventQueue("S", nil, slog.New(slog.DiscardHandler))
 	c := NewClosed(func() string { return "s1" }, events)

@@ -31,8 +31,9 @@ func peers(networks []layout.Network) (list []layout.Peer) {
 	return list
 }
 
-// changes returns the configuration that gives a device this server's key and exactly the wanted
-// peers, or nil if nothing needs to change. Sessions with unchanged peers are not interrupted.
+// changes returns the configuration update that sets a WireGuard device's key to this server's key,
+// and its peers to exactly the desired peers. It returns nil if nothing needs to change. Sessions
+// with unchanged peers are not interrupted.
 func changes(has *wgtypes.Device, key wgtypes.Key, wanted []layout.Peer) (*wgtypes.Config, error) {
 	c := &wgtypes.Config{}
 	if has.PrivateKey != key {
@@ -64,8 +65,9 @@ func changes(has *wgtypes.Device, key wgtypes.Key, wanted []layout.Peer) (*wgtyp
 	return c, nil
 }
 
-// peer returns a server's WireGuard peer configuration. Packets to its inner address are encrypted
-// with its key, and packets from that address are accepted from no other peer.
+// peer returns the WireGuard peer configuration for another server. Packets to that server's
+// address inside the tunnel are encrypted with its key. Packets from that address are accepted only
+// from that peer.
 func peer(p layout.Peer) (wgtypes.PeerConfig, error) {
 	key, err := wgtypes.ParseKey(p.Key)
 	if err != nil {

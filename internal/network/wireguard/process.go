@@ -18,19 +18,20 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file runs WireGuard in a userspace process on kernels that lack it. The process outlives the
-// daemon that started it. It exits when the supervisor (the daemon's parent) exits, or when its
-// device is removed.
+// This file runs WireGuard in a userspace process if the kernel lacks WireGuard. The process
+// outlives the daemon that started it. It exits when the supervisor (the daemon's parent) exits, or
+// when its device is removed.
 //
-// The process is not run like a machine or container, because those are blocked from sending to
-// other servers' tunnels and are stopped when the server loses its lease.
+// The process is not run as a workload, for two reasons. Workloads are blocked from sending to
+// other servers' tunnels, and workloads are stopped when the server loses its lease.
 
-// backgroundEnv is the environment variable that distinguishes the two stages of userspace
-// WireGuard. It is unset in the launcher, which creates the device and exits, and set in the
-// background process that the launcher starts.
+// backgroundEnv is the environment variable that distinguishes the two processes of userspace
+// WireGuard. The first process, the launcher, creates the device, starts a background process and
+// exits. The variable is set only in the background process.
 const backgroundEnv = "ARGON_TUNNEL_STAYS"
 
-// Inherited file descriptors. The launcher gets only parentFD.
+// These are the file descriptors that the userspace WireGuard processes inherit. The launcher
+// process, which starts the background process, inherits only parentFD.
 const (
 	parentFD = 3 + iota
 	deviceFD
@@ -53,8 +54,9 @@ func startProcess(process []string, name string) error {
 	return nil
 }
 
-// Serve is the main function of the userspace WireGuard process. In the launcher, it creates the
-// device, starts the background process and returns. In the background process, it runs WireGuard.
+// Serve is the main function of userspace WireGuard, which runs as two processes. In the first
+// process, Serve creates the device, starts a background process and returns. In the background
+// process, Serve runs WireGuard.
 func Serve(ctx context.Context, name string) error {
 	if os.Getenv(backgroundEnv) != "" {
 		return runBackground(ctx, name)

@@ -12,8 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// WithRemedies attaches remedies, which are suggested actions for the caller, to errors from
-// packages that package ops does not import. It returns other errors, and nil, unchanged.
+// WithRemedies adds remedies, which are suggested actions for the caller, to an error. It handles
+// the errors of packages that package ops does not import. It returns any other error, or nil,
+// unchanged.
 func WithRemedies(err error) error {
 	var conflict *admission.RecordError
 	switch {

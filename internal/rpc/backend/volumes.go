@@ -49,9 +49,10 @@ func nbdURI(d hypervisor.Disk) string {
 	return "nbd+unix://" + u.EscapedPath() + "?" + u.RawQuery
 }
 
-// Inspect implements ops.Volumes. Connecting to a replica seals it with the connection's epoch, so
-// Inspect uses an epoch that the replica has already seen and therefore fences no primary. The only
-// side effect is that a primary at that epoch must start a new session with the replica.
+// Inspect implements ops.Volumes. Connecting to a replica seals the replica with the connection's
+// epoch, and a new epoch would fence the primary. Inspect therefore uses an epoch that the replica
+// has already seen. The only side effect is that a primary at that epoch must start a new session
+// with the replica.
 func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (ops.ReplicaState, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()

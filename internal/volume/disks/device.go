@@ -61,8 +61,8 @@ func (h hardware) String() string {
 	return text
 }
 
-// runTool runs a program from the given Debian package and returns its output. The error includes
-// the first line of its stderr.
+// runTool runs a program and returns its output. The debian argument names the Debian package that
+// provides the program. If the program fails, the error includes the first line of its stderr.
 func runTool(ctx context.Context, debian, app string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, app, args...)
 	cmd.WaitDelay = time.Second
@@ -77,8 +77,9 @@ func runTool(ctx context.Context, debian, app string, args ...string) ([]byte, e
 	return out, err
 }
 
-// probeDevice returns a device's size in bytes and, if Argon has formatted it, its file system's UUID.
-// It fails if the device is in use or holds anything else.
+// probeDevice returns a device's size in bytes. If Argon has formatted the device, probeDevice also
+// returns the UUID of its file system. It fails if the device is in use or holds data that is not
+// Argon's.
 func probeDevice(ctx context.Context, path string) (size int64, argonID string, err error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|os.O_EXCL, 0)
 	if errors.Is(err, unix.EBUSY) {

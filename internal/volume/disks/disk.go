@@ -20,27 +20,29 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// Disk is a directory that stores replicas, together with its health. It is probed with a small
-// file every few seconds, and its device's counters are monitored in between. It is safe for
-// concurrent use.
+// Disk represents a directory that stores replicas, and tracks the health of the underlying device.
+// A probe writes and reads a small file every few seconds. Between probes, the device's I/O
+// counters are monitored. Disk is safe for concurrent use.
 type Disk struct {
 	path string
-	// entry is the disk's entry in the disk list. It is empty for the main disk.
+	// entry is this disk's entry in the server's list of added disks. It is empty for the server's
+	// main disk, which is not in that list.
 	entry    diskEntry
 	device   uint64 // device number of the file system
 	hardware hardware
 	// peerLatency returns the service time of the fastest other disk on this server, or 0 if there
 	// is none.
 	peerLatency func() time.Duration
-	// mark is the path of a marker file, which exists if the disk's path is supposed to be a mount
-	// point. Without the marker, the empty directory that remains when the disk is unmounted would
-	// be mistaken for the disk. parent is the directory that contains both the disk's path and the
-	// marker.
+	// The mark field is the path of a marker file, which exists if the disk's path is supposed to
+	// be a mount point. An unmounted disk leaves an empty directory behind, and without the marker
+	// that directory would be mistaken for the disk. The parent field is the directory that
+	// contains both the disk's path and the marker.
 	parent, mark string
 	// stat is the path of the device's I/O statistics, or empty if there are none.
 	stat string
 	log  *slog.Logger
-	// suspend and resume stop and restart the use of the disk's replicas.
+	// The suspend callback stops the use of the disk's replicas, and the resume callback restarts
+	// it.
 	suspend, resume func()
 	// hasWaiters reports whether a request has been waiting for the disk since before the previous
 	// call to hasWaiters.
@@ -51,8 +53,8 @@ type Disk struct {
 	mu      sync.Mutex
 	problem string
 	missing bool // stays set until the daemon restarts
-	// failedAt is when a replica last had an I/O error on the disk. failing is the SMART failure
-	// message, if any.
+	// failedAt is when a replica last had an I/O error on the disk. The failing field holds the
+	// SMART failure message, if any.
 	failedAt time.Time
 	failing  string
 	latency  latencyTracker
@@ -69,8 +71,9 @@ const (
 	errorQuarantine = 24 * time.Hour
 )
 
-// OpenDisk opens the disk at path, which is inside the server's directory. If a previously mounted
-// disk is no longer mounted, that is reported as the disk's problem and not as an error.
+// OpenDisk opens the disk at path, which is inside the server's directory. If the disk used to be
+// mounted and no longer is, OpenDisk does not return an error. The disk's health state reports the
+// problem instead.
 func OpenDisk(path string, log *slog.Logger) (*Disk, error) {
 	d := newDisk(path, log)
 	d.parent, d.mark = filepath.Dir(path), path+".mounted"
@@ -120,9 +123,10 @@ func (d *Disk) RecordIOError() {
 	d.failedAt = time.Now()
 }
 
-// SetHooks registers the functions that suspend the use of the disk's replicas while the disk
-// hangs, and resume it afterwards. The third callback reports whether a request has been waiting
-// for the disk since before that callback was last called. SetHooks must be called before Run.
+// SetHooks registers three callbacks. The first suspends the use of the disk's replicas when the
+// disk hangs, and the second resumes their use afterwards. The third reports whether any request
+// has been waiting for the disk ever since the previous call of that callback. SetHooks must be
+// called before Run.
 func (d *Disk) SetHooks(suspend, resume func(), owes func() bool) {
 	d.suspend, d.resume, d.hasWaiters, d.used = suspend, resume, owes, true
 }
@@ -191,8 +195,8 @@ func (d *Disk) Missing() bool {
 	return d.missing
 }
 
-// Run monitors the disk until ctx is done. It does not wait for a hung probe, which may never
-// return and touches only its own file.
+// Run monitors the disk until ctx is done. Run does not wait for a hung health probe, because the
+// probe may never return. Abandoning the probe is safe, because it touches only its own file.
 func (d *Disk) Run(ctx context.Context) error {
 	var (
 		w     diskWatch
@@ -247,8 +251,8 @@ func (d *Disk) probe() error {
 			return nil
 		}
 	}
-	// Give the probe directory a name that the scan for replicas deletes, so that the directory is
-	// not left behind.
+	// Give the probe directory a name that the replica scan treats as temporary. If the directory
+	// is left behind, that scan deletes it.
 	dir := filepath.Join(d.path, ".try")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return probeError("written", err)

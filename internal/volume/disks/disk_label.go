@@ -22,8 +22,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// This file makes disks self-describing. An added disk carries a label file, and each replica on it a
-// superblock, so the disk can be recognised when the server's list of disks is lost.
+// This file makes disks self-describing. Each added disk has a label file, and each replica on the
+// disk has a superblock. With these, a disk can be recognised even if the server's list of disks is
+// lost.
 
 const (
 	// labelPrefix, followed by the disk's ID, is the name of the label file.
@@ -35,10 +36,11 @@ const (
 // Owner identifies the server that uses a set of disks.
 type Owner struct{ ClusterID, ServerID string }
 
-// Claim records which server owns the disks. It writes a label to each disk in this server's disk
-// list, and stops using any disk that another server has adopted. It then reattaches the disks that
-// the catalog records for this server but that are missing from the list, for example after a
-// restore onto a new system disk. Claim must be called before Run and Add.
+// Claim records which server owns the disks. It writes a label to each disk in this server's local
+// disk list, and stops using any disk that another server has adopted. Claim then reattaches any
+// disk that is recorded for this server in the catalog but is missing from the local list. That
+// happens, for example, after a restore onto a new system disk. Claim must be called before Run and
+// Add.
 func (d *Disks) Claim(ctx context.Context, owner Owner, recorded []*argonv1.Disk) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -79,7 +81,8 @@ func (d *Disks) owns(label *argonv1.DiskLabel) bool {
 	return label.GetServerId() == "" || Owner{label.GetClusterId(), label.GetServerId()} == d.owner
 }
 
-// reattach finds a recorded disk: a directory at its recorded path, or a device by its file system's UUID.
+// reattach finds a disk that is recorded in the catalog. A directory is found at its recorded path,
+// and a device is found by its file system's UUID.
 func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 	if uuid.Validate(r.GetId()) != nil || diskNumber(r.GetName()) == 0 || !filepath.IsAbs(r.GetPath()) {
 		return errors.New("invalid disk record in the catalog: bad ID, name or path")
@@ -124,8 +127,9 @@ func (d *Disks) writeLabel(a diskEntry) error {
 	return nil
 }
 
-// readLabel reads the label in a disk's root directory. It returns nil if there is none. If the
-// file was truncated to zero length, only the ID is known.
+// readLabel reads the label file in a disk's root directory. It returns nil if there is no label
+// file. If the file was truncated to zero length, the returned label holds only the disk's ID,
+// which is part of the file name.
 func readLabel(root string) (*argonv1.DiskLabel, error) {
 	entries, err := os.ReadDir(root)
 	if err != nil {
@@ -150,9 +154,9 @@ func readLabel(root string) (*argonv1.DiskLabel, error) {
 	return nil, nil
 }
 
-// describe reads the disk label and the replicas below the directory root, and stores them in the
-// response. It leaves both unset if root is not an Argon disk. A disk that used to be a server's
-// main disk has no label, and is recognised by its replicas.
+// describe reads the disk label and the replica list from the given root directory, and stores them
+// in the AddDiskResponse. It leaves both unset if the directory is not an Argon disk. A disk that
+// used to be a server's main disk has no label, and is recognised by its replicas.
 func (d *Disks) describe(root string, found *argonv1.AddDiskResponse) (err error) {
 	if found.Label, err = readLabel(root); err != nil {
 		return err
@@ -185,7 +189,8 @@ func (d *Disks) describeDevice(ctx context.Context, path, id string, found *argo
 	return nil
 }
 
-// scanReplicas reads the superblocks below a volumes directory. It fails if one belongs to another cluster.
+// scanReplicas reads the superblocks of the replicas in a volumes directory. It fails if a replica
+// belongs to another cluster.
 func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err error) {
 	if info, err := os.Lstat(volumes); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -216,7 +221,8 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 	return found, err
 }
 
-// unmount unmounts a device and removes its mount point. It does nothing for a directory.
+// unmount unmounts the disk's device and removes its mount point. It does nothing if the disk is a
+// plain directory.
 func (a diskEntry) unmount() {
 	if a.Device {
 		_, _ = unix.Unmount(a.Root, unix.MNT_DETACH), os.Remove(a.Root)

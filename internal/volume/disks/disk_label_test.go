@@ -48,7 +48,8 @@ func addDisk(t *testing.T, d *Disks, root string, recorded ...*argonv1.Disk) *ar
 	return res
 }
 
-// diskWithReplica adds a disk that holds one replica to a server, and returns its root and its record.
+// diskWithReplica adds a disk that holds one replica to a server. It returns the disk's root
+// directory and the disk's catalog record.
 func diskWithReplica(t *testing.T, dir string, owner Owner) (string, *argonv1.Disk) {
 	t.Helper()
 	root, d := emptyFileSystem(t), startDisks(t, dir, owner)

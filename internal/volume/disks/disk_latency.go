@@ -2,13 +2,14 @@ package disks
 
 import "time"
 
-// This file contains pure functions that assess a disk against its own history.
+// This file contains pure functions that assess a disk's latency and usage by comparing them with
+// the disk's earlier measurements.
 
-// A disk is considered slow once its service time has been too high for the duration slowFor. A
-// service time is too high if it exceeds all three of these: minSlowLatency, the disk's usual
-// service time multiplied by slowFactor, and the fastest other disk's service time multiplied by
-// slowFactor. The disk is considered healthy again once its service time has been normal for the
-// duration recoverAfter.
+// These constants define when a disk is considered slow. Its service time must exceed three
+// thresholds: minSlowLatency, slowFactor times the disk's usual service time, and slowFactor times
+// the service time of the fastest other disk. The disk is marked slow after this has lasted for the
+// duration in slowFor. It is marked healthy again after its service time has been normal for the
+// duration in recoverAfter.
 const (
 	minSlowLatency        = 200 * time.Millisecond
 	slowFactor            = 10
@@ -16,8 +17,8 @@ const (
 	latencyInterval       = 10 * time.Second
 )
 
-// latencyTracker tracks a disk's service time per request. Unlike a request's total wait time, this
-// does not grow with the queue length, so a busy disk is not mistaken for a slow one.
+// latencyTracker tracks a disk's service time per request. Unlike a request's total wait time, the
+// service time does not grow with the queue length, so a busy disk is not mistaken for a slow one.
 type latencyTracker struct {
 	at   time.Time
 	last counters
@@ -26,8 +27,9 @@ type latencyTracker struct {
 	recent, usual time.Duration
 	busy          float64
 	slow          bool
-	// contradictedFor is how long the measurements have disagreed with the slow field: the time
-	// that a disk marked slow has been fast, or that a disk not marked slow has been slow.
+	// contradictedFor is how long the measurements have contradicted the disk's current
+	// classification. If the disk is marked slow, this is how long it has been fast. Otherwise this
+	// is how long it has been slow.
 	contradictedFor time.Duration
 }
 
@@ -59,8 +61,8 @@ type reading struct {
 	used uint64
 }
 
-// daily records a sample and returns the growth in bytes per day. It returns 0 during the first
-// hours, when a new disk is still being filled.
+// daily records a sample of the disk's usage, and returns the growth in bytes per day. It returns 0
+// during the first hours of sampling, when a new disk is still being filled.
 func (g *growth) daily(now reading) uint64 {
 	const day, leastHours = 24, 6
 	if n := len(*g); n == 0 || now.at.Sub((*g)[n-1].at) >= time.Hour {

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// A disk is considered hung if two conditions hold. First, it has completed none of its outstanding
-// requests for stallTime, which triggers a probe. Second, that probe takes longer than probeTimeout
-// while the disk still makes no progress. A disk that is merely very busy always makes some
-// progress. If kernel statistics are unavailable, a disk is considered hung if a probe takes longer
-// than probeTimeoutNoStats.
+// These constants define when a disk is considered hung. If a disk completes none of its
+// outstanding requests for stallTime, a probe is started. The disk is hung if that probe takes
+// longer than probeTimeout and the disk still makes no progress. A disk that is merely very busy
+// always makes some progress. If kernel statistics are unavailable, a disk is considered hung if a
+// probe takes longer than probeTimeoutNoStats.
 const (
 	stallTime           = time.Second
 	probeTimeout        = 2 * time.Second
@@ -57,19 +57,19 @@ func parseCounters(s string) counters {
 	return c
 }
 
-// diskWatch decides when to probe a disk and when it is hung. It counts only the time during which
-// it is sampling, so that a stall of this process is not blamed on the disk.
+// diskWatch decides when to probe a disk, and whether the disk is hung. It counts elapsed time only
+// while it is receiving samples, so that a stall of this process is not blamed on the disk.
 type diskWatch struct {
 	at   time.Time // time of the previous sample
 	last counters
-	// writes is true once the kernel has been seen to count writes. If statistics are disabled
-	// (queue/iostats), the counters never change.
+	// writes is true once the kernel's write counter for the device has been seen to change. If I/O
+	// statistics are disabled (queue/iostats), the counters never change.
 	writes bool
 
 	// The stalled field is how long the device has had requests in flight without completing any.
 	// The waited field is how long a request has been waiting while the device has completed no
-	// write. That second measure detects a hang in which nothing is in flight, because the file
-	// system above the device rejects or holds back writes.
+	// write. The waited field is needed because the file system above the device can reject or hold
+	// back writes. During such a hang, the device has no requests in flight.
 	stalled, waited time.Duration
 
 	probing bool

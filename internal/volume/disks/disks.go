@@ -21,11 +21,12 @@ import (
 	"github.com/argon-cluster/argon/internal/host"
 )
 
-// Disks is the set of a server's disks: the main disk and any added ones. The list of added disks
-// is a file in the server's directory, so that they are available before the catalog is. It is safe
-// for concurrent use.
+// Disks is the set of a server's disks: the main disk and any added ones. The added disks are
+// listed in a file in the server's directory, so that they can be opened before the catalog is
+// available. Disks is safe for concurrent use.
 type Disks struct {
-	// dir contains the list and a mount point for each device.
+	// dir is the directory that contains the file listing the added disks, and a mount point for
+	// each added device.
 	dir string
 	log *slog.Logger
 
@@ -47,8 +48,9 @@ type diskList struct {
 // diskEntry is the persistent record of an added disk.
 type diskEntry struct {
 	Name string `json:"name"`
-	// Root contains the replica directory and the label file, which is named after ID. If Device is
-	// true, ID is the UUID of the file system mounted at Root.
+	// Root is the disk's top-level directory. It contains the replica directory and the label file,
+	// whose name includes the disk's ID. If the disk is a device, the ID is the UUID of the file
+	// system mounted at Root.
 	Root   string `json:"root"`
 	ID     string `json:"id"`
 	Device bool   `json:"device"`
@@ -62,8 +64,8 @@ func (a diskEntry) volumes() string   { return filepath.Join(a.Root, "volumes") 
 
 var errGone = errors.New("the disk is missing: reconnect it and restart the server, or replace it if it is lost")
 
-// present returns an error unless this disk is available at Root. For example, Root may be only the
-// empty mount point.
+// present returns an error unless this disk is available at its Root path. For example, it fails if
+// the disk is unmounted and Root is only an empty mount point.
 func (a diskEntry) present() error {
 	if a.ID == "" {
 		return nil
@@ -84,8 +86,9 @@ func (a diskEntry) mount(ctx context.Context, source string) error {
 	return err
 }
 
-// OpenDisks finds and mounts a server's disks. main is the main disk's path inside the server's
-// directory. A missing disk is reported as that disk's problem and not as an error.
+// OpenDisks finds and mounts a server's disks. The main argument is the path of the main disk
+// inside the server's directory. A missing disk does not cause an error. That disk's health state
+// reports the problem instead.
 func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, error) {
 	d := &Disks{dir: filepath.Join(filepath.Dir(main), "disks"), log: log, changed: make(chan struct{}, 1)}
 	first, err := OpenDisk(main, log)

@@ -85,7 +85,8 @@ func (d *Disks) inspectDevice(ctx context.Context, path string, found *argonv1.A
 	return size, err
 }
 
-// inspectDirectory returns the file system size in bytes of a directory that is empty or an Argon disk.
+// inspectDirectory checks that a directory is either empty or an Argon disk, and returns the size
+// of its file system in bytes.
 func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.AddDiskResponse) (int64, error) {
 	if err := d.describe(path, found); err != nil {
 		return 0, err
@@ -101,10 +102,10 @@ func (d *Disks) inspectDirectory(_ context.Context, path string, found *argonv1.
 }
 
 // Add attaches the device or directory at path, which must pass Inspect. An empty device is
-// formatted with XFS, and an Argon disk keeps its replicas. The argument named recorded lists this
-// server's disks in the catalog, so that Add does not reuse their names for other disks. Add passes
-// the disk to the callback before the disk becomes visible, and returns the disk's state after
-// attaching.
+// formatted with XFS, and an existing Argon disk keeps its replicas. The caller passes the disks
+// that the catalog records for this server, so that Add does not reuse their names for other disks.
+// Add calls the callback with the new disk before the disk becomes visible. It returns the state of
+// the attached disk.
 func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk, use func(*Disk)) (*argonv1.AddDiskResponse, error) {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -226,8 +227,9 @@ func writeFileDurably(path string, data []byte) error {
 	return cmp.Or(layer.OS{}.SyncDir(dir), layer.OS{}.SyncDir(filepath.Dir(dir)))
 }
 
-// Remove deletes a disk from the disk list, calls the given callback, and then releases the disk.
-// For an unhealthy disk, which may never respond, the last two steps run in the background.
+// Remove deletes a disk from the server's disk list. It then calls the given callback and releases
+// the disk. An unhealthy disk may never respond, so for such a disk the callback and the release
+// run in the background.
 func (d *Disks) Remove(name string, end func()) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()
@@ -256,8 +258,8 @@ func (d *Disks) Remove(name string, end func()) error {
 	return nil
 }
 
-// release unmounts a device, or restores a directory to its original state. It never deletes
-// replicas.
+// release unmounts the disk if it is a device. If the disk is a directory, release restores the
+// directory to its original state. It never deletes replicas.
 func (a diskEntry) release() {
 	if a.Device {
 		a.unmount()

@@ -25,24 +25,26 @@ type Driver interface {
 // Placement decides where a volume's data and snapshots are kept. Methods that change the volume
 // are given a copy of its record, which the caller commits together with the returned events.
 type Placement interface {
-	// Place completes the record of a new volume. A store that keeps replicas on servers calls the
-	// choose callback to select them. The callback returns up to the desired number of servers,
-	// together with an error if it found fewer. Any other store sets the desired number of replicas
-	// to zero.
+	// Place fills in the placement fields of a new volume's record. A store that keeps replicas on
+	// the cluster's servers selects those servers by calling the callback. The callback returns at
+	// most the desired number of servers, and also returns an error if it found fewer. A store that
+	// keeps no replicas on the servers sets the desired number of replicas to zero.
 	Place(v *argonv1.Volume, choose func() (serverIDs []string, err error), now time.Time) error
-	// Settled reports whether the controller can skip planning for v, a volume without snapshots,
-	// because planning would clearly change nothing. It must be cheap, and must not modify v.
+	// Settled reports whether the controller can skip volume v in a planning pass, because planning
+	// would clearly change nothing. It is called only for volumes without snapshots. It must be
+	// cheap, and must not modify v.
 	Settled(p Pass, v *argonv1.Volume) bool
 	// PlanPlacement repairs or moves the volume's data.
 	PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event
-	// PlanSnapshots drops the snapshots and the base that are lost or no longer needed.
+	// PlanSnapshots drops any of the volume's snapshots that are lost or no longer needed. It does
+	// the same for the volume's base image or base snapshot.
 	PlanSnapshots(p Pass, v *argonv1.Volume) []*argonv1.Event
-	// PlanRemoval requests the deletion of a detached volume's data, and reports whether the data
-	// is gone, so that the record can be deleted.
+	// PlanRemoval requests the deletion of a detached volume's data. It reports whether the data is
+	// gone, in which case the volume's record can be deleted.
 	PlanRemoval(p Pass, v *argonv1.Volume) (done bool)
-	// MaintenanceServer returns the ID of the server that should attach a volume that no workload
-	// is using, in order to do work on it such as taking a snapshot. It returns "" if no server
-	// can.
+	// MaintenanceServer returns the ID of the server that should attach a volume for maintenance
+	// work, such as taking a snapshot, while no workload is using the volume. It returns "" if no
+	// server can attach the volume.
 	MaintenanceServer(st *catalog.State, v *argonv1.Volume) string
 }
 
@@ -52,48 +54,52 @@ type Monitor interface {
 	Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint)
 	// Warnings lists risks that Health does not report, for the cluster's status.
 	Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint
-	// Created reports whether a new volume is as complete as it can currently become, so that there
-	// is nothing more to wait for.
+	// Created reports whether a caller can stop waiting for a new volume's creation. That is the
+	// case when the volume is complete, or when creation cannot currently make further progress.
 	Created(st *catalog.State, v *argonv1.Volume) bool
 	// CreationWarnings lists what a new volume still lacks.
 	CreationWarnings(st *catalog.State, v *argonv1.Volume) []string
-	// Unavailable returns why no server can serve the volume now, or "" if one can. The text
-	// follows the volume's name in a sentence.
+	// Unavailable returns the reason why no server can serve the volume now, or "" if some server
+	// can. The reason is phrased so that it can follow the volume's name in a sentence.
 	Unavailable(st *catalog.State, v *argonv1.Volume) string
 	// StartBlocker returns why a workload that uses the volume must not be assigned to a server
 	// yet, or "" if it may be.
 	StartBlocker(st *catalog.State, v *argonv1.Volume) string
-	// AttachBlocker returns why the store does not let a server attach the volume, or "" if it
-	// does. The caller checks for other attachments.
+	// AttachBlocker returns the reason why the store does not allow a server to attach the volume,
+	// or "" if the store allows it. The caller is responsible for checking whether the volume is
+	// already attached elsewhere.
 	AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID string) string
 }
 
 // Pass holds the inputs of one planning pass of the controller.
 type Pass struct {
-	// State already reflects the earlier actions of the pass.
+	// State is the catalog state, including the effects of the actions that were planned earlier in
+	// this pass.
 	State *catalog.State
 	Now   time.Time
 	Scheduler
 }
 
 // Scheduler is the interface through which a driver calls the controller. A driver uses it to
-// request replanning, and to consult the server capacity and the limits on data copies, which all
-// volumes and images share.
+// request that a volume be planned again. A driver also uses it to check the servers' capacity and
+// the limits on copying data between servers. All volumes and images share that capacity and those
+// limits.
 type Scheduler interface {
 	// LostPastGrace reports whether a server was removed, or has been lost for longer than the
-	// grace period. If that period is running, the volume is replanned when it ends.
+	// grace period. If the server is lost but the grace period has not ended yet, the controller
+	// plans the volume again when the period ends.
 	LostPastGrace(serverID string) bool
 	// Wait asks the controller to plan the volume again in its next pass. It does not block.
 	Wait()
 	// ChooseServers returns up to count servers for new replicas of v. The last argument lists the
 	// servers that keep their existing replicas of v.
 	ChooseServers(v *argonv1.Volume, count int, stay []string) []string
-	// Throttled reports whether this planning pass has reached its limit on new data copies from
-	// the given server, whose replicas are being evacuated.
+	// Throttled reports whether this planning pass has reached its limit on starting copies of
+	// replicas from the given server. The server is one whose replicas are being evacuated.
 	Throttled(from string) bool
-	// ReserveCopy reports whether v may be copied now from a server that is being evacuated to the
-	// given target servers. If so, it counts the copies against the limits. If the source server ID
-	// is "", no limit applies.
+	// ReserveCopy reports whether volume v may be copied to the given target servers now. If so, it
+	// counts the copies against the limits on copying data between servers. The second argument is
+	// the ID of the server whose replicas are being evacuated. If that ID is "", no limit applies.
 	ReserveCopy(v *argonv1.Volume, from string, to []string) bool
 }
 
@@ -127,14 +133,15 @@ type Capabilities struct {
 	DataDisks bool
 	// Generations means that every attachment starts a new generation in the volume's record.
 	Generations bool
-	// MasksErrors means that I/O waits until a fault is repaired. Without it, the guest sees I/O errors.
+	// MasksErrors means that the store makes I/O wait until a fault is repaired. If MasksErrors is
+	// false, the guest sees I/O errors instead.
 	MasksErrors bool
 }
 
 // Default is the store of a volume whose record does not specify one.
 const Default = argonv1.VolumeStore_VOLUME_STORE_MIRROR
 
-// DefaultLocal is the store of a workload's volume that is requested as local.
+// DefaultLocal is the store that is used when a workload requests a local volume.
 const DefaultLocal = argonv1.VolumeStore_VOLUME_STORE_LOCAL
 
 // Lookup returns the driver of a store, or nil and false if the store is unknown. A new store is

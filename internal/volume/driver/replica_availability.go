@@ -61,11 +61,11 @@ func (replicaStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
 	return ""
 }
 
-// awaitsReplica reports whether a volume that has never been attached should wait for a replica
-// that is still being created. It waits for a replica on a live server that already has the
-// volume's base: such a replica is created quickly, and attaching the volume first would delay it.
-// It does not wait for a replica whose server is still fetching the image, as long as another
-// replica is in sync.
+// awaitsReplica reports whether the first attachment of a volume should wait for a replica that is
+// still being created. The attachment waits if the replica's server is alive and already has the
+// volume's base. Such a replica is created quickly, and attaching the volume first would delay its
+// creation. The attachment does not wait for a server that is still fetching the image, provided
+// that another replica is in sync.
 func awaitsReplica(st *catalog.State, v *argonv1.Volume) bool {
 	if v.GetEpoch() != 0 {
 		return false

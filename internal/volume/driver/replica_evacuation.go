@@ -11,10 +11,10 @@ import (
 
 // This file decides which replicas must leave their server or disk.
 
-// evacuationSource returns the ID of the server that replicas are being moved off, if that
+// evacuationSource returns the ID of the server whose replicas are being evacuated, if that
 // evacuation is the only reason that a volume needs new replicas. Otherwise it returns "". The
-// argument named given lists the existing replicas that do not count towards the desired number,
-// and missing is the number of new replicas needed.
+// slice argument lists the existing replicas that do not count towards the desired number. The last
+// argument is the number of new replicas needed.
 func (p Pass) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
 	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
 		return !p.mustEvacuate(v, r) || !record.InSync(r) || !p.working(r)
@@ -46,8 +46,9 @@ func Evacuated(s *argonv1.Server) bool {
 	return s.GetDrain().GetEvacuate() || record.LacksRole(s, record.RoleStore)
 }
 
-// ReplacementCopies yields the source and target server of each resync that replaces a replica of v
-// that is being moved off its server or disk. It omits targets that are unavailable.
+// ReplacementCopies iterates over the resyncs that move replicas of v off a server or disk. For
+// each resync, it yields the source server and the target server. It omits resyncs whose target is
+// unavailable.
 func ReplacementCopies(st *catalog.State, v *argonv1.Volume) iter.Seq2[string, string] {
 	p := Pass{State: st}
 	return func(yield func(from, to string) bool) {

@@ -161,8 +161,8 @@ func (replicaStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []str
 	return w
 }
 
-// CloneBlocker describes a replica that must move but cannot, because clones on the same disk are
-// based on it. It returns nil if there is no such replica.
+// CloneBlocker describes a replica that must move but cannot, because clones on the same disk read
+// their base data from that replica. It returns nil if there is no such replica.
 func CloneBlocker(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 	for _, r := range v.GetReplicas() {
 		if clones := lineage.HeldBy(st, v, r); len(clones) > 0 {
@@ -194,9 +194,9 @@ func describePendingMove(st *catalog.State, r *argonv1.Replica) *argonv1.Hint {
 	return record.Hintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
 }
 
-// placeWarnings warns about a replica on a server that lacks the required labels, and about a
-// replica that cannot move until the operator moves or flattens its clones. Other pending moves
-// need no warning.
+// placeWarnings warns about two kinds of misplaced replica. One is a replica on a server that lacks
+// the required labels. The other is a replica that cannot move until the operator moves or flattens
+// the clones that depend on it. Other pending moves need no warning.
 func placeWarnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint {
 	why := CloneBlocker(st, v)
 	for _, r := range v.GetReplicas() {

@@ -54,8 +54,9 @@ func (replicaStore) PlanRemoval(p Pass, v *argonv1.Volume) (done bool) {
 }
 
 // needsReplacement reports whether a replica must be replaced. A server can have two replicas of
-// one volume, for example after a failed disk recovers. Only one of them then counts towards the
-// desired number: the one in sync, or else the older one.
+// one volume, for example after a failed disk recovers. Only one of the two then counts towards the
+// desired number of replicas. The in-sync replica is preferred, and otherwise the older replica
+// counts.
 func (p Pass) needsReplacement(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.State.Servers.Get(r.GetServerId())
 	leaves := func(r *argonv1.Replica) bool { return r.GetMoving() || record.Misplaced(s, v, r) }
@@ -77,9 +78,10 @@ func (p Pass) dropOrphanReplicas(v *argonv1.Volume) {
 	}
 }
 
-// cancelReplicaMove cancels a rebalancing move and keeps the old replica in two cases. In the
-// first, the new replica must itself be moved off its disk. In the second, a clone now depends on
-// the old replica, so the move could never finish by removing it.
+// cancelReplicaMove cancels a replica's rebalancing move if the move should no longer finish, and
+// keeps the old replica. It does so if the new replica must itself be moved off its disk. It also
+// does so if a clone now depends on the old replica, because the old replica could then never be
+// removed.
 func (p Pass) cancelReplicaMove(v *argonv1.Volume) {
 	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		if r.GetMoving() {
@@ -93,10 +95,10 @@ func (p Pass) cancelReplicaMove(v *argonv1.Volume) {
 	}
 }
 
-// replace requests new replicas for a volume that has fewer than desired. It does not count
-// replicas on evacuated servers, on servers lost for longer than the grace period, or on disks that
-// are no longer used. Those old replicas are kept until the new ones are in sync, because an old
-// replica that becomes available again before then may be the better one to keep.
+// replace requests new replicas for a volume that has fewer than the desired number. A replica does
+// not count if its server is being evacuated or has been lost for longer than the grace period, or
+// if its disk is no longer used. Such an old replica is kept until the new replicas are in sync. If
+// it becomes available again before then, it may be the better one to keep.
 func (p Pass) replace(v *argonv1.Volume) []*argonv1.Event {
 	if !Of(v).Replication {
 		return nil // the store supports only one replica
@@ -121,7 +123,8 @@ func (p Pass) replace(v *argonv1.Volume) []*argonv1.Event {
 		p.Wait()
 		return nil
 	}
-	// If there are too few servers, use the servers found, and request the rest in the next plan.
+	// If too few servers are available, place replicas on the servers that were found. The next
+	// planning pass requests the remaining replicas.
 	found := p.ChooseServers(v, missing, stay)
 	if len(found) < missing {
 		p.Wait()
@@ -162,9 +165,9 @@ func AddReplica(v *argonv1.Volume, serverID string, now time.Time) uint32 {
 	return id
 }
 
-// copyable reports whether there is a source from which to fill a new replica. The source is an
-// in-sync replica. A volume that has never been written needs none, because the new replica starts
-// from the base or empty.
+// copyable reports whether a new replica can get the volume's data. This normally requires an
+// in-sync replica to copy from. A volume that has never been written needs no such source, because
+// the new replica either starts from the base or starts empty.
 func (p Pass) copyable(v *argonv1.Volume) bool {
 	if image := v.GetBase().GetImageId(); v.GetEpoch() == 0 && (image == "" || p.State.Images.Get(image) != nil) {
 		return true
@@ -172,11 +175,12 @@ func (p Pass) copyable(v *argonv1.Volume) bool {
 	return record.AnyInSync(v)
 }
 
-// dropSurplus marks surplus replicas for removal, one at a time, once the desired number are in
-// sync on live servers. It removes out-of-sync replicas first, then replicas on lost or evacuated
-// servers or failed disks, and then the replica whose removal leaves the others spread over the
-// most zones. Ties go to the newest replica. If the primary still relies on the replica, it is
-// first retired from the in-sync set.
+// dropSurplus marks surplus replicas for removal, one at a time. It acts only when the desired
+// number of replicas are in sync on live servers. Out-of-sync replicas are removed first, followed
+// by replicas on lost or evacuated servers or on failed disks. After that, dropSurplus picks the
+// replica whose removal leaves the others spread over the most zones. In a tie, the newest replica
+// is removed. If the primary still relies on the chosen replica, the primary must first drop it
+// from the in-sync set.
 func (p Pass) dropSurplus(v *argonv1.Volume) {
 	for _, r := range v.GetReplicas() {
 		r.Retiring = false // set again below if still needed
@@ -210,9 +214,9 @@ func (p Pass) dropSurplus(v *argonv1.Volume) {
 	}
 }
 
-// mayRetire reports whether the primary can be asked to drop an in-sync replica: the primary is
-// alive and the desired number of other replicas are in sync. The primary checks this again when it
-// drops the replica.
+// mayRetire reports whether the primary can be asked to drop a replica from the in-sync set. The
+// primary must be alive, and the other in-sync replicas must reach the desired number. The primary
+// checks this again when it drops the replica.
 func (p Pass) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argonv1.Replica) bool {
 	others := len(good)
 	if slices.Contains(good, r) {
@@ -263,9 +267,9 @@ func (p Pass) removalOrder(v *argonv1.Volume, good []*argonv1.Replica) func(a, b
 }
 
 // mayLeave reports whether a replica can be removed without losing a write. An in-sync replica may
-// be removed only from a cleanly detached volume: while the volume is attached, or after a crash,
-// only the primary knows which replica to trust (invariants I2, I3 and I7). The last in-sync
-// replica is never removed.
+// be removed only if the volume was cleanly detached. While the volume is attached, or after a
+// crash, only the primary knows which replica to trust (replication invariants I2, I3 and I7). The
+// last in-sync replica is never removed.
 func (p Pass) mayLeave(v *argonv1.Volume, r *argonv1.Replica) bool {
 	if !record.InSync(r) {
 		return true

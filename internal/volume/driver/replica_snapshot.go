@@ -18,8 +18,9 @@ func (replicaStore) PlanSnapshots(p Pass, v *argonv1.Volume) []*argonv1.Event {
 	return events
 }
 
-// planSnapshots removes deleted replicas from the snapshot records. It drops snapshots that no
-// replica holds, and snapshots marked for removal once no clone depends on them.
+// planSnapshots removes deleted replicas from the snapshot records. It drops each snapshot that no
+// replica holds any longer. It also drops each snapshot that is marked for removal, once no clone
+// depends on that snapshot.
 func (p Pass) planSnapshots(v *argonv1.Volume) []*argonv1.Event {
 	var events []*argonv1.Event
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
@@ -43,8 +44,8 @@ func (p Pass) planSnapshots(v *argonv1.Volume) []*argonv1.Event {
 	return events
 }
 
-// loseSnapshot returns the event for a snapshot that was lost with its last replica, and cancels a
-// pending rollback to it.
+// loseSnapshot handles a snapshot that was lost because its last replica is gone. It cancels any
+// pending rollback to the snapshot, and returns an event that reports the loss.
 func (p Pass) loseSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
 	message := fmt.Sprintf("snapshot %s lost: all replicas that held it are gone", s.GetName())
 	if v.GetRollbackTo() == s.GetId() {
@@ -54,8 +55,9 @@ func (p Pass) loseSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Even
 	return record.VolumeEvent(v, argonv1.Severity_SEVERITY_ERROR, "snapshot-lost", message)
 }
 
-// hasDependents reports whether a replica must stay even if its volume does not need it: a clone's
-// replica on the same server reads from it, or it holds the only copy of a snapshot.
+// hasDependents reports whether a replica must be kept even if its volume does not need it. That is
+// the case if a clone's replica on the same server reads from this replica, or if this replica
+// holds the only copy of a snapshot.
 func (p Pass) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
 	if lineage.ParentNeeded(p.State, v.GetMeta().GetId(), r) {
 		return true
@@ -72,8 +74,9 @@ func (p Pass) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
 
 // dropUnusedBase removes a clone's reference to its base (an image or snapshot) once no replica
 // reads from the base. If the volume has never been attached (epoch 0), dropUnusedBase also
-// advances it to epoch 1. At epoch 0, a new replica is created from the base and is assumed to be
-// in sync, which would be wrong without a base. From epoch 1 on, a new replica is resynced instead.
+// advances the volume to epoch 1. This is needed because a new replica at epoch 0 is created from
+// the base and is assumed to be in sync. Without a base, that assumption would be wrong. From epoch
+// 1 on, a new replica is resynced instead.
 func (p Pass) dropUnusedBase(v *argonv1.Volume) {
 	if !baseUnused(v) {
 		return

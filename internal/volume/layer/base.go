@@ -78,8 +78,9 @@ func fileExtents(file File, off, n int64, found func(n int64, hole bool) bool) e
 	return nil
 }
 
-// lazyBase is the content below all layers: the base up to its size, and zeros after that. The base
-// is opened on first read, because it may belong to a replica that is opened later.
+// lazyBase provides the content of blocks that no layer holds. It reads from the replica's base,
+// and returns zeros beyond the end of the base. The base is not opened until the first read,
+// because the base may belong to another replica that is opened later.
 type lazyBase struct {
 	ref  BaseRef
 	size int64 // 0 if there is no base

@@ -26,9 +26,9 @@ func (s *layerFiles) close() error { return errors.Join(s.data.Close(), s.table.
 // and "where" slices are mutable; any other change creates a new chain.
 //
 // Adjacent layers with no snapshot between them form a group. No reader needs to tell the layers of
-// a group apart, so compaction merges them. A block that the newest group holds is written in
-// place, in whichever layer holds it. Any other block is first copied up to the lowest layer of the
-// newest group.
+// a group apart, so compaction merges them. If a layer of the newest group already holds a block, a
+// write to that block goes to that layer. Any other block is first copied to the lowest layer of
+// the newest group, which is called a copy-up.
 type chain struct {
 	entries []Entry       // oldest first
 	layers  []*layerFiles // parallel to entries
@@ -38,10 +38,10 @@ type chain struct {
 	// stamps holds, for each region, the newest stamp across all layers. A stamp is the generation
 	// in which the region was last written. At 8 bytes per region, stamps takes 8 MiB per TiB.
 	stamps []atomic.Uint64
-	// The "where" slice is the block map. For each block, it stores the slot of the newest layer
-	// that has the block. A slot is a one-byte layer identifier, so the map takes 16 MiB per TiB.
-	// The map is nil while there is one layer and no base. If there is no base, slot 0 is the
-	// oldest layer. Otherwise slot 0 means that no layer has the block.
+	// The "where" slice is the block map, which records for each block the newest layer that has
+	// the block. Layers are identified by one-byte numbers called slots, so the map takes 16 MiB
+	// per TiB. The map is nil while the replica has one layer and no base. If there is no base,
+	// slot 0 is the oldest layer. If there is a base, slot 0 means that no layer has the block.
 	where []atomic.Uint64
 
 	bySlot   [MaxLayers + 1]*layerFiles
@@ -84,10 +84,12 @@ func (c *chain) snapshot(id uint32) int {
 	return slices.IndexFunc(c.entries, func(e Entry) bool { return e.Snapshot == id })
 }
 
-// holdsAll reports whether layer i has nothing below it and therefore serves every block.
+// holdsAll reports whether layer i is the oldest layer of a replica without a base. Such a layer
+// has nothing to fall back to, so it provides the content of every block.
 func (c *chain) holdsAll(i int) bool { return i == 0 && !c.based() }
 
-// freeSlot returns an unused slot.
+// freeSlot returns a slot that no layer uses. A slot is the one-byte identifier of a layer in the
+// block map.
 func (c *chain) freeSlot() (uint8, error) {
 	for s := 1; s <= MaxLayers; s++ {
 		if !slices.Contains(c.slots, uint8(s)) {
@@ -101,8 +103,9 @@ func (c *chain) slot(block int64) uint8 {
 	return uint8(c.where[block/8].Load() >> (block % 8 * 8))
 }
 
-// move updates the block map to locate a block in a different layer slot. It does nothing unless
-// the block is currently in the given source slot.
+// move records in the block map that a block has moved from one layer to another. The layers are
+// given by their one-byte identifiers (slots). move does nothing unless the map currently locates
+// the block in the source layer.
 func (c *chain) move(block int64, from, to uint8) {
 	word, shift := &c.where[block/8], block%8*8
 	for {
@@ -116,7 +119,7 @@ func (c *chain) move(block int64, from, to uint8) {
 	}
 }
 
-// set sets a block's slot unconditionally.
+// set records in the block map which layer holds a block, regardless of the block's current entry.
 func (c *chain) set(block int64, to uint8) {
 	for {
 		from := c.slot(block)
@@ -166,7 +169,7 @@ func (g geometry) regions() int { return regions(uint64(g.size), uint32(g.region
 // perRegion returns the number of blocks in a region.
 func (g geometry) perRegion() int64 { return g.region / g.block }
 
-// words returns the length of chain.where.
+// words returns the number of 64-bit words in the block map (chain.where).
 func (g geometry) words() int { return int((int64(g.regions())*g.perRegion() + 7) / 8) }
 
 // blocks iterates over a region's blocks, up to the end of the volume.
@@ -186,7 +189,7 @@ func (g geometry) span(block int64) span {
 	return span{block * g.block, min((block+1)*g.block, g.size)}
 }
 
-// mask returns a block's bit in its region's mask.
+// mask returns the bit that represents a block in the bitmask of its region's blocks.
 func (g geometry) mask(block int64) uint16 { return 1 << (block % g.perRegion()) }
 
 func (g geometry) regionOf(block int64) int { return int(block / g.perRegion()) }
@@ -196,8 +199,8 @@ type span struct{ from, to int64 }
 
 func (s span) len() int64 { return s.to - s.from }
 
-// appendSpan appends s, which must follow all of spans, and merges it with the last span if they
-// are adjacent.
+// appendSpan appends the byte range s to the list. s must lie after every range in the list. If s
+// is adjacent to the last range, the two are merged.
 func appendSpan(spans []span, s span) []span {
 	if n := len(spans); n > 0 && spans[n-1].to == s.from {
 		spans[n-1].to = s.to

@@ -8,16 +8,16 @@ import (
 )
 
 const (
-	// moveRegions is the maximum number of regions whose data one compaction step moves or one
-	// flatten step copies.
+	// moveRegions is the maximum number of regions whose data is moved by one step of compaction,
+	// or copied by one step of flattening.
 	moveRegions = 4
-	// stampRegions is the maximum number of regions in one compaction step. This limit applies when
-	// most of the regions have no data to move, only a stamp.
+	// stampRegions is the maximum number of regions in one compaction step. A step reaches this
+	// limit when most of its regions have only a stamp to move and no data.
 	stampRegions = 512
 )
 
-// cursor is the position of a pass over a layer's regions. It need not be persisted, because losing
-// it costs at most one extra pass.
+// cursor is the position of a compaction or flatten scan over a layer's regions. It need not be
+// persisted, because losing it costs at most one extra scan.
 type cursor struct {
 	layer  uint32
 	region int
@@ -39,13 +39,13 @@ func (c *chain) mergeableLayer() int {
 }
 
 // MoveDown runs one compaction step: it moves some of a layer's blocks into the layer below. No
-// snapshot separates the two layers, so readable content does not change. If drained is true, the
-// upper layer is empty and the caller should call DropLayer. MoveDown must not run concurrently
-// with anything else that moves blocks or deletes snapshots.
+// snapshot separates the two layers, so readable content does not change. If the boolean result is
+// true, the upper layer is empty and the caller should call DropLayer. MoveDown must not run
+// concurrently with anything else that moves blocks or deletes snapshots.
 //
-// MoveDown first makes the copied data durable, then updates the lower layer's table rows, then the
-// upper layer's rows, and only then frees the upper layer's space. At every instant, the newest
-// layer that holds a block has its content.
+// MoveDown first makes the copied data durable. It then updates the lower layer's table rows, and
+// then the upper layer's rows. Only then does it free the upper layer's space. As a result, the
+// newest layer that holds a block always has that block's correct content.
 func (f *Files) MoveDown() (drained bool, err error) {
 	c := f.current()
 	i := c.mergeableLayer()
@@ -114,10 +114,10 @@ func (p *movePlan) add(g geometry, region int, r row) {
 	}
 }
 
-// planMove finds the next regions in which layer i+1 holds blocks or has a newer stamp than layer
-// i. A layer can have a stamp for a region in which it holds no blocks. That happens when several
-// layers have no snapshot between them, because the lowest of them records the stamps of in-place
-// writes to the others.
+// planMove finds the next regions to move from layer i+1 to layer i. A region qualifies if layer
+// i+1 holds blocks of it, or has a newer stamp for it than layer i. A layer can have a stamp for a
+// region without holding any of its blocks. The reason is that, among adjacent layers with no
+// snapshot between them, the lowest layer records the stamps for writes to all of them.
 func (f *Files) planMove(c *chain, i int) (*movePlan, error) {
 	g := f.geometry()
 	p := &movePlan{unused: map[int64]bool{}}
@@ -167,8 +167,8 @@ func (c *chain) findUnused(g geometry, i int, p *movePlan) error {
 	return nil
 }
 
-// blockWrites holds back in-place writes to the given blocks until the returned function is called.
-// It returns once no such write is in flight.
+// blockWrites makes new in-place writes to the given blocks wait until the returned function is
+// called. blockWrites returns after all in-flight writes to those blocks have finished.
 func (f *Files) blockWrites(blocks []int64) (release func()) {
 	m := &moving{blocks: map[int64]bool{}, done: make(chan struct{})}
 	for _, b := range blocks {
@@ -216,8 +216,8 @@ func (f *Files) moveDown(c *chain, i int, p *movePlan) error {
 	return nil
 }
 
-// withoutUnused returns the planned row changes for the lower layer's table. It leaves out the
-// blocks that a newer layer hides, because those blocks were not copied down.
+// withoutUnused returns the planned row changes for the lower layer's table. It leaves out each
+// block that is superseded by a copy in a newer layer, because compaction did not move such blocks.
 func (p *movePlan) withoutUnused(g geometry) []mark {
 	marks := slices.Clone(p.down)
 	for i := range marks {
@@ -230,8 +230,8 @@ func (p *movePlan) withoutUnused(g geometry) []mark {
 	return marks
 }
 
-// moved records that the blocks of layer i+1 are now in layer i. After it returns, nothing accesses
-// them at their old location.
+// moved records that the given blocks have moved from layer i+1 to layer i. After it returns,
+// nothing accesses those blocks at their old location.
 func (f *Files) moved(c *chain, i int, blocks []int64) {
 	f.maps.Lock()
 	defer f.maps.Unlock()
@@ -251,8 +251,8 @@ func (g geometry) spans(blocks []int64) []span {
 }
 
 // Settle syncs the layer table entries that have been written but are not yet durable.
-// DeleteSnapshot and DropBase also do so, but with writes blocked. Calling Settle first shortens
-// that pause.
+// DeleteSnapshot and DropBase sync these entries too, but writes to the volume are paused while
+// they do. Calling Settle first shortens that pause.
 func (f *Files) Settle() error { return f.current().settle() }
 
 // settle syncs every layer table's provisional entries, which have been written but are not yet

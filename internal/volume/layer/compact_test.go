@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// Among the layers created since the newest snapshot, the lowest records the stamps of in-place
-// writes to the layers above it. It can therefore have stamps for regions in which it holds no
-// blocks. Compacting that layer must preserve those stamps.
+// Among the layers created since the newest snapshot, the lowest layer records the stamps for
+// writes to all of them. The lowest layer can therefore have stamps for regions in which it holds
+// no blocks. Compacting that layer must preserve those stamps.
 func TestCompactionKeepsStamps(t *testing.T) {
 	m, err := newModel(simfs.New(rand.New(rand.NewPCG(1, 1))), 0, layer.Hooks{})
 	must := orFatal(t)
@@ -92,16 +92,17 @@ func awaitStack(inner, outer string) {
 	}
 }
 
-// If compaction moves a block that is about to be copied up, the block is copied from its new
-// location.
+// A write may have to copy a block from an older layer to the writable layer. If compaction moves
+// that block just before the copy, the block is copied from its new location.
 func TestCompactionBeforeCopyUp(t *testing.T) {
 	t.Run("first copy-up in a layer", func(t *testing.T) { compactBeforeCopyUp(t, 0, "(*batch).copyUp(") })
 	t.Run("later copy-up", func(t *testing.T) { compactBeforeCopyUp(t, 512, "(*Files).fetch(") })
 }
 
-// compactBeforeCopyUp races compaction with a copy-up. The integer argument is the number of bytes
-// to write to an unrelated block first. reader is the name of the function that is expected to read
-// the block being copied up.
+// compactBeforeCopyUp runs compaction concurrently with a write that must copy a block from an
+// older layer to the writable layer. The integer argument is the number of bytes to write to an
+// unrelated block first. The string argument names the function that is expected to read the block
+// for that copy.
 func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 	const elsewhere = 4 << 20
 	var held, release, punched chan struct{} // the hooks do not block while these are nil
@@ -156,7 +157,7 @@ func compactBeforeCopyUp(t *testing.T, before int, reader string) {
 	}
 }
 
-// A hole scan of a large volume does not block a snapshot for its whole duration.
+// Scanning a large volume for holes with Extents does not block a snapshot until the scan ends.
 func TestExtentsDoesNotBlockSnapshot(t *testing.T) {
 	var held, release chan struct{}
 	var f *layer.Files
@@ -205,7 +206,8 @@ func TestExtentsDoesNotBlockSnapshot(t *testing.T) {
 	}
 }
 
-// Usage must not block a snapshot, because all writes wait for the snapshot.
+// A call to Files.Usage must not delay the taking of a snapshot, because all writes wait while a
+// snapshot is being taken.
 func TestUsageDoesNotBlockSnapshot(t *testing.T) {
 	var held, release chan struct{}
 	w := hookFS{

@@ -14,16 +14,17 @@ import (
 type fetched struct {
 	span
 	buffer *[copyStep]byte
-	// wanted is set if the block still needs to be copied up to a writable layer, because no other
-	// request has done so since the block was read.
+	// wanted is set if the block still needs to be copied up to a writable layer. It is false if
+	// another request has copied the block since the block was read.
 	wanted bool
 }
 
-// fetch reads the first and last block of a write request if the request covers them only partly
-// and they must be copied up to a writable layer. It runs before the request waits for the commit
-// lock, so that all waiting requests read from disk concurrently. The data stays valid because it
-// comes from layers that are never written. fetch does not look for holes, because SEEK_HOLE scans
-// a file up to the next hole and a full volume has none.
+// fetch reads the old content of the first and last block of a write request. It reads such a block
+// only if the request covers it partly and the block must be copied up to a writable layer. fetch
+// runs before the request waits for the commit lock, so that all waiting requests read from disk
+// concurrently. The data stays valid because it comes from layers that are never written. fetch
+// does not look for holes, because SEEK_HOLE scans a file up to the next hole, and a full volume
+// has no holes.
 func (f *Files) fetch(r *request) error {
 	c, g := f.chain.Load(), f.geometry()
 	if c.where == nil || g.block > copyStep {
@@ -43,9 +44,9 @@ func (f *Files) fetch(r *request) error {
 	return nil
 }
 
-// mayShare reports whether a reflink into this layer is expected to work, because one has succeeded
-// before or none has been attempted. A file system that supports reflinks can still fail one, for
-// example when it is full.
+// mayShare reports whether a reflink into this layer is expected to work. It returns true if a
+// reflink has succeeded before, or if none has been attempted yet. Even on a file system that
+// supports reflinks, a reflink can fail, for example when the file system is full.
 func (l *layerFiles) mayShare() bool { return l.shared.Load() || !l.copied.Load() }
 
 func (r *request) release() {
@@ -55,9 +56,10 @@ func (r *request) release() {
 	r.below = nil
 }
 
-// copyUp copies the blocks that r needs into the writable layers, which are those above the newest
-// snapshot. It looks up the blocks' location while holding the maps lock, because without that lock
-// compaction may move a block and free its old space. The source blocks are never written.
+// copyUp copies the blocks that request r needs into the writable layers, which are the layers
+// above the newest snapshot. It holds Files.maps while it looks up the blocks' location. Without
+// that lock, compaction could move a block and free its old space. The source blocks are never
+// written.
 func (b *batch) copyUp(r *request) error {
 	wants := b.toCopy
 	b.toCopy = nil
@@ -84,8 +86,8 @@ func (b *batch) copyUp(r *request) error {
 	return nil
 }
 
-// copy copies a range from the layer that slot identifies to the given destination layer, by
-// reflink if possible.
+// copy copies a byte range from one layer to another, by reflink if possible. The source layer is
+// given by its slot, which is its identifier in the block map.
 func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
 	l, to := c.bySlot[slot], into.data
 	if l != nil {

@@ -130,7 +130,7 @@ type crashCase struct {
 	// The "appears" field is a snapshot that the operation creates, and "vanishes" is one that it
 	// deletes. After a crash, each may or may not exist.
 	appears, vanishes uint32
-	// emptied means that all content may be gone.
+	// emptied is true if the operation is allowed to erase all of the volume's content.
 	emptied bool
 }
 
@@ -229,7 +229,8 @@ func (m *model) settled() {
 	}
 }
 
-// resume checks that the state after a crash is permitted and adopts it into the model.
+// resume checks that the volume's state after a crash is one of the permitted outcomes. It then
+// updates the test's reference model to match that state.
 func (m *model) resume(e crashCase, before content) error {
 	if e.emptied && m.files.Superblock().Generation == 99 {
 		size := m.sectors()

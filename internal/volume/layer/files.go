@@ -39,14 +39,15 @@ type Files struct {
 	chain   atomic.Pointer[chain]
 	version uint64 // incremented when blocks move or the chain changes; guarded by maps
 	moving  atomic.Pointer[moving]
-	// damaged is the number of unreadable table sectors. lost is set if any of those sectors
-	// recorded which blocks a layer holds.
+	// damaged is the number of unreadable sectors in the layer tables. The lost field is set if any
+	// of those sectors recorded which blocks a layer holds.
 	damaged int
 	lost    bool
 
 	commit committer
 	recent atomic.Pointer[recentWrites]
-	// compacting and flattening track the progress of MoveDown and CopyDown.
+	// The compacting cursor tracks the progress of MoveDown, and the flattening cursor tracks the
+	// progress of CopyDown.
 	compacting, flattening cursor
 
 	summing sync.Mutex
@@ -167,11 +168,11 @@ func emptyFile(fs FS, name string, size int64) (File, error) {
 	return f, nil
 }
 
-// Open opens a replica directory. It fails if a data file has been truncated. The bases callback
-// opens the replica's base when it is first read, and may be nil if the replica cannot have a base.
-// bootID identifies the current kernel boot. Open needs it because data that an earlier process
-// wrote during the same boot is still valid in the page cache. The caller should record bootID with
-// Superblock.RecordBoot.
+// Open opens a replica directory. It fails if a data file has been truncated. The last argument is
+// a callback that opens the replica's base when the base is first read. The callback may be nil if
+// the replica cannot have a base. bootID identifies the current kernel boot. Open needs the boot ID
+// because unsynced data that an earlier process wrote during the same boot is still valid in the
+// page cache. The caller should record bootID with Superblock.RecordBoot.
 func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files, error) {
 	block, err := fs.Open(path.Join(dir, superblockName), false)
 	if err != nil {
@@ -258,8 +259,9 @@ func (f *Files) openLayer(sb Superblock, e Entry) (*layerFiles, error) {
 	return l, nil
 }
 
-// loadLayer adds a layer's table to the chain. It syncs the table first, because an earlier
-// process's updates may exist only in the page cache and are relied on from now on.
+// loadLayer adds a layer's table to the chain. It syncs the table first, because this process
+// relies on the table's entries from now on, and an earlier process may have left some of them only
+// in the page cache.
 func (f *Files) loadLayer(c *chain, i int, g geometry) error {
 	if err := syncFile(c.layers[i].table.file, "table"); err != nil {
 		return err
@@ -292,7 +294,8 @@ func (f *Files) bootNumber() uint64 {
 }
 
 // DamagedSectors returns the number of layer table sectors that were damaged when the replica was
-// opened. The regions that those sectors describe count as changed in every generation.
+// opened. The stamps in those sectors are lost, so the affected regions are always treated as
+// changed.
 func (f *Files) DamagedSectors() int { return f.damaged }
 
 // Lost reports whether any damaged table sector recorded which blocks a layer holds. If so, the
@@ -403,9 +406,9 @@ func (f *Files) replace(c *chain) {
 	f.chain.Store(c)
 }
 
-// Reset replaces all layers and the base with a new, empty layer, and applies change to the
-// superblock in the same update. It does not reuse the old files, whose on-disk state is unknown
-// after a failed fsync.
+// Reset replaces all layers and the base with a new, empty layer. In the same superblock update, it
+// lets the callback modify the superblock. Reset does not reuse the old files, because their
+// on-disk state is unknown after a failed fsync.
 func (f *Files) Reset(change func(*Superblock)) error {
 	f.unprepare()
 	next := f.Superblock()
@@ -478,8 +481,9 @@ func (f *Files) SyncData() error {
 		if err := l.data.Sync(); err != nil {
 			return err
 		}
-		// The settle method syncs the data file again, and holds back copies into this layer while
-		// it does so. That pause is short, because the Sync call above has left little to write.
+		// The settle method syncs the data file again, and meanwhile pauses the copying of blocks
+		// into this layer. That pause is short, because the Sync call above has left little to
+		// write.
 		if err := l.table.settle(); err != nil {
 			return err
 		}

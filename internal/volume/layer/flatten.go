@@ -24,10 +24,10 @@ const flattenRegions = 512
 // FlattenStepBytes returns the maximum number of bytes that one CopyDown call writes.
 func (f *Files) FlattenStepBytes() int64 { return (moveRegions + 1) * f.geometry().region }
 
-// CopyDown copies some of the data that only the base holds into the oldest layer. Readable content
-// does not change. If done is true, the base is no longer needed and the caller should call
-// DropBase. CopyDown must not run concurrently with anything that takes or deletes snapshots, or
-// copies or moves blocks down.
+// CopyDown runs one step of flattening: it copies into the oldest layer some of the data that
+// exists only in the base. Readable content does not change. If the boolean result is true, the
+// base is no longer needed and the caller should call DropBase. CopyDown must not run concurrently
+// with anything that takes or deletes snapshots, or that copies or moves blocks to a lower layer.
 func (f *Files) CopyDown() (done bool, err error) {
 	c := f.chain.Load()
 	if !c.based() {
@@ -46,8 +46,8 @@ func (f *Files) CopyDown() (done bool, err error) {
 }
 
 // onlyInBase returns the next blocks that flattening must copy from the base, up to a bounded
-// amount of data. These are the blocks that are missing from the oldest group of layers with no
-// snapshot between them.
+// amount of data. A block must be copied if none of the oldest layers holds it. The oldest layers
+// are those up to the first snapshot, or all layers if there is no snapshot.
 func (f *Files) onlyInBase(c *chain) (blocks []int64, next int, err error) {
 	g := f.geometry()
 	region := f.flattening.region
@@ -80,8 +80,9 @@ func (f *Files) onlyInBase(c *chain) (blocks []int64, next int, err error) {
 	return blocks, region, nil
 }
 
-// heldByOldest returns a block mask for each region in [from, to). A bit is set if the block is in
-// the oldest group of layers with no snapshot between them.
+// heldByOldest returns a bitmask of blocks for each region in [from, to). A block's bit is set if
+// one of the oldest layers holds the block. The oldest layers are those up to the first snapshot,
+// or all layers if there is no snapshot.
 func (c *chain) heldByOldest(from, to int) ([]uint16, error) {
 	group := len(c.layers)
 	if named := slices.IndexFunc(c.entries, func(e Entry) bool { return e.Snapshot != 0 }); named >= 0 {

@@ -130,7 +130,8 @@ func (OS) Free(dir string) (uint64, error) {
 // system does not support the flag or a page is not cached.
 func (f osFile) ReadCached(p []byte, off int64) bool {
 	n, err := unix.Preadv2(int(f.Fd()), [][]byte{p}, off, unix.RWF_NOWAIT)
-	// Read-ahead may block on the disk, so leave reads that need it to ReadAt.
+	// If this read calls for read-ahead, report a cache miss so that the caller uses ReadAt.
+	// Read-ahead may block on the disk, which ReadCached must not do.
 	return err == nil && n == len(p) && f.ahead.recordIfNoPrefetch(off, int64(n))
 }
 
@@ -147,8 +148,9 @@ func (f osFile) ReadAt(p []byte, off int64) (int, error) {
 const writebackThreshold = 256 << 10
 
 // writeStep bounds the size of one write system call, in bytes. Larger writes make the page cache
-// use large folios, and ext4 then visits every block of a folio on each small write to it. That
-// accounted for half of the CPU time of random writes on Linux 6.18.
+// use large folios (groups of pages). On each later small write to such a folio, ext4 visits every
+// block of the folio. That overhead accounted for half of the CPU time of random writes on Linux
+// 6.18.
 const writeStep = 64 << 10
 
 func (f osFile) WriteAt(p []byte, off int64) (int, error) {

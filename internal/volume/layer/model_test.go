@@ -17,7 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// The model's volume has two-sector blocks, and its last block and last region are partial.
+// The volume in the model-based test has blocks of two sectors. Its last block and its last region
+// are shorter than the others.
 const (
 	modelRegion = 16 * 1024
 	modelSize   = 5*modelRegion + 3*volume.SectorSize
@@ -30,7 +31,7 @@ type content struct {
 	now   []uint64
 	maybe []map[uint64]bool
 	// The stamps field holds a lower bound for each region's stamp. The durable field holds the
-	// stamps that must survive a power cut, whatever happens to the content.
+	// stamps that must survive a power cut, even if the region's data does not.
 	stamps, durable []uint64
 	writtenIn       map[uint64]uint64 // generation in which each value was written
 }
@@ -91,9 +92,9 @@ func sectorOf(v uint64) []byte {
 	return bytes.Repeat(binary.LittleEndian.AppendUint64(nil, v), volume.SectorSize/8)
 }
 
-// adopt checks that the given data, which was read back after a power cut, is a permitted state,
-// and makes it the model's durable content. If a write survived, its region must be stamped with
-// that write's generation. A lost write requires no stamp.
+// adopt checks that the data read back after a power cut is one of the permitted outcomes. It then
+// records that data as the durable content of the test's reference volume. If a write survived, its
+// region must be stamped with that write's generation. A lost write requires no stamp.
 func (c content) adopt(read []byte) error {
 	copy(c.stamps, c.durable)
 	for i := range c.now {
@@ -229,7 +230,8 @@ func (m *model) stamp(first, n int) {
 	}
 }
 
-// afterFull updates the model with the partial effect of a change that failed on a full disk.
+// afterFull updates the reference volume after a write or zero operation has failed on a full disk
+// and may have been partly applied.
 func (m *model) afterFull(err error) error {
 	if !layer.IsFull(err) {
 		return err
@@ -360,7 +362,7 @@ func (m *model) readSnapshot(id uint32) ([]byte, error) {
 	return read, v.ReadAt(read, 0)
 }
 
-// check compares all readable state with the model.
+// check compares everything that can be read from the replica's files with the reference volume.
 func (m *model) check() error {
 	read := make([]byte, m.sectors()*volume.SectorSize)
 	if err := m.files.ReadAt(read, 0); err != nil {
@@ -532,7 +534,8 @@ func runModel(t *rapid.T, hooks layer.Hooks, oneBoot bool) error {
 	return err
 }
 
-// The model test must fail whenever a hook disables one of the durability rules.
+// The randomized test against the reference volume must fail whenever a test hook injects a
+// durability bug, such as a skipped sync.
 func TestModelFindsBrokenRules(t *testing.T) {
 	for _, tt := range []struct {
 		rule    string

@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// These constants define the layout of table pages. Each page is stored as a pair of copies. An
-// update overwrites the older copy and uses the next sequence number, so the previous state
-// survives until the new one is written. Each sector carries the sequence number and a checksum.
-// Disks write sectors atomically, so a sector that is neither blank nor valid has been corrupted
-// rather than torn by a power cut.
+// These constants define the layout of the pages of a layer's table. Each page is stored as a pair
+// of copies. An update overwrites the older copy and uses the next sequence number, so the previous
+// state survives until the new one is written. Each sector carries the sequence number and a
+// checksum. Disks write sectors atomically, so a power cut cannot tear a sector. A sector that is
+// neither blank nor valid has therefore been corrupted.
 const (
 	tableMagic     = "ARGONTB2"
 	sectorSize     = 512
@@ -22,9 +22,9 @@ const (
 	// Offsets within a sector, after the stamps.
 	offHeld, offSeq, offSectorSum = rowsPerSector * 8, rowsPerSector * 10, sectorSize - 4
 
-	// A provisional copy of a table page has not been synced, so it is valid only until the next
-	// reboot. Its sequence field has the highest bit set, followed by the number of the boot in
-	// which it is valid and then the sequence number.
+	// provisionalBit marks a provisional copy of a table page. Such a copy has not been synced, so
+	// it is valid only until the next reboot. Its sequence field holds this bit, then the number of
+	// the kernel boot in which the copy is valid, and then the sequence number.
 	provisionalBit = 1 << 63
 	bootShift      = 40
 	maxSequence    = 1<<bootShift - 1
@@ -38,8 +38,8 @@ const (
 // have been written in any generation.
 const Unknown = math.MaxUint64
 
-// row is a table's entry for a region: the generation of the newest write and the mask of the
-// blocks that the layer holds.
+// row is the entry for one region in a layer's table. It holds the generation of the region's
+// newest write, and a bitmask of the region's blocks that the layer holds.
 type row struct {
 	stamp uint64
 	held  uint16
@@ -74,9 +74,9 @@ type pairState struct {
 }
 
 // parsePair decodes the two on-disk copies of a table page into rows. It ignores a copy whose
-// sequence number is above upTo. It also ignores a provisional (unsynced) copy unless that copy was
-// written in the given kernel boot, so boot 0 excludes all provisional copies. Damaged rows get the
-// stamp Unknown.
+// sequence number is greater than the upTo argument. It also ignores a provisional (unsynced) copy
+// unless that copy was written in the given kernel boot. Passing 0 as the boot number excludes all
+// provisional copies. Damaged rows get the stamp Unknown.
 func parsePair(pair []byte, page int, upTo, boot uint64, rows []row) (state pairState) {
 	for s := range sectorsPerPage {
 		into := rows[s*rowsPerSector : (s+1)*rowsPerSector]

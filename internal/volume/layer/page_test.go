@@ -80,7 +80,7 @@ func equalRows(a, b []row) bool {
 	return true
 }
 
-// A page read from another page's position counts as damaged.
+// A table page that is found at the file offset of a different page counts as damaged.
 func TestMisplacedPage(t *testing.T) {
 	pair := make([]byte, pairSize)
 	marshalPage(pair, 3, sequence{number: 2}, make([]row, rowsPerPage))

@@ -44,7 +44,8 @@ func (c *chain) readSlot(slot uint8, p []byte, off int64) error {
 }
 
 // ReadCached fills p if all of the data is in the page cache, and reports whether it did. It does
-// not wait for the maps lock, whose holder may be waiting for the disk.
+// not wait for the block map's lock (Files.maps), because the lock's holder may be waiting for the
+// disk.
 func (f *Files) ReadCached(p []byte, off int64) bool {
 	if c := f.chain.Load(); c.where == nil {
 		return c.top().data.ReadCached(p, off)
@@ -67,8 +68,8 @@ func (f *Files) ReadCached(p []byte, off int64) bool {
 	return all
 }
 
-// extentsStep is how many bytes Extents scans before it releases the maps lock. Block moves and
-// snapshots wait for that lock.
+// extentsStep is how many bytes Extents scans before it releases the block map's lock (Files.maps).
+// Moving a block and taking a snapshot both wait for that lock.
 const extentsStep = 256 << 20
 
 // Extents calls the callback for each hole or data extent in the range, until the callback returns
@@ -120,7 +121,8 @@ func (m *merger) flush() {
 	m.n = 0
 }
 
-// extents reports the extents of a range, looking up each block's layer with slot.
+// extents reports the data and hole extents of a range. It calls the slot function to find out
+// which layer holds each block.
 func (f *Files) extents(c *chain, slot func(block int64) uint8, off, n int64, found func(n int64, hole bool) bool) error {
 	return c.runs(f.geometry(), off, n, slot, func(s span, slot uint8) (bool, error) {
 		more := true

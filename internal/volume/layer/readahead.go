@@ -9,8 +9,8 @@ const (
 	// maxReadAhead bounds the read-ahead window. readAheadStep is the size of each request to the
 	// kernel, which may ignore anything beyond its own read_ahead_kb. Both are in bytes.
 	maxReadAhead, readAheadStep = 8 << 20, 128 << 10
-	// Once a sequential write has covered stampsAfter regions, stamping a region also stamps the
-	// next stampsAhead regions in advance.
+	// Once a sequential write has covered stampsAfter regions, regions are stamped in advance. Each
+	// time the write stamps a region, it also stamps the next stampsAhead regions.
 	stampsAfter, stampsAhead = 64, 32
 )
 
@@ -18,8 +18,8 @@ const (
 // match is inexact because concurrent requests get reordered.
 type stream struct{ end, length int64 }
 
-// after returns the stream extended by a request, or a new stream if the request does not continue
-// it.
+// after returns the state of the sequential stream after one more request. If the request does not
+// continue the stream, the result is a new stream.
 func (s stream) after(off, n int64) stream {
 	if near := 16 * n; off < s.end-near || off > s.end+near {
 		return stream{off + n, 0}

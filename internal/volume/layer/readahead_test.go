@@ -66,9 +66,9 @@ func TestStampsAhead(t *testing.T) {
 	}
 }
 
-// A workload that writes the same regions in every generation waits for few syncs. A region that is
-// no longer written is stamped for one more generation, and an isolated write stamps no other
-// regions.
+// A workload that writes the same regions in every generation rarely has to wait for a sync. If the
+// workload stops writing to a region, that region is still stamped in advance for one more
+// generation. An isolated write stamps no other regions.
 func TestStampsOfRecentWrites(t *testing.T) {
 	const region = 64 << 10
 	f := withRegions(t, region, 512)

@@ -2,20 +2,22 @@ package layer
 
 import "sync/atomic"
 
-// This file stamps regions ahead of scattered writes. A database writes to much the same regions in
-// every generation, and the first write to each region would have to wait until its stamp is
-// synced. When that pattern is detected, the regions written in the previous generation are stamped
-// in advance with a single sync. At worst, a resync after a failure copies those regions
-// unnecessarily.
+// This file stamps regions in advance of scattered writes. A database writes to mostly the same
+// regions in every generation. Normally, the first write to each region must wait until the
+// region's stamp is synced. When such repeated writes are detected, the regions written in the
+// previous generation are stamped in advance with a single sync. At worst, a resync after a failure
+// copies those regions unnecessarily.
 
-// rewriteThreshold decides when regions are stamped in advance. It applies to the regions on one
-// table page that were written in the previous generation. Once this many of them have been written
-// again, the rest are stamped too.
+// rewriteThreshold decides when regions are stamped in advance. Each page of the layer table is
+// considered separately. Among a page's regions, only those written in the previous generation
+// count. Once this many of those regions have been written again, the remaining ones are stamped in
+// advance.
 const rewriteThreshold = 4
 
-// recentWrites records the regions written in one generation and in the last earlier generation
-// that had writes. The stamps do not give this information, because some were set in advance for
-// writes that never came. recentWrites is safe for concurrent use.
+// recentWrites records the regions written in one generation, and those written in the most recent
+// earlier generation that had writes. The regions' stamps cannot provide this information, because
+// a region that was stamped in advance may never have been written. recentWrites is safe for
+// concurrent use.
 type recentWrites struct {
 	generation  uint64
 	now, before regionSet
@@ -62,8 +64,8 @@ func (f *Files) recordWrite(r *request) *recentWrites {
 // the table page that the request has to write anyway.
 func (b *batch) stampRecent(r *request) {
 	own, perPage := int(r.off/b.g.region), rowsPerPage
-	// Stamp only regions that are written in place, because only those writes wait for a sync.
-	// These regions have already changed since the last snapshot, so the extra stamps do not
+	// Stamp only the regions that are written in place, because only in-place writes wait for a
+	// sync. These regions have already changed since the last snapshot, so the extra stamps do not
 	// enlarge an incremental export.
 	inPlace := func(region int) bool { return b.c.where == nil || b.c.holdsAny(b.g, region) }
 	if r.recent == nil || b.marks[own].stamp != r.stamp || !inPlace(own) {

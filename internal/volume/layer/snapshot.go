@@ -71,9 +71,9 @@ func (f *Files) unprepare() {
 	}
 }
 
-// Snapshot freezes the current content under id and starts a new layer. It does nothing if the
-// newest snapshot has that ID and nothing was written since. Otherwise an older snapshot with the
-// same ID is deleted.
+// Snapshot records the current content as the snapshot with the given ID, and starts a new layer.
+// It does nothing if the newest snapshot already has that ID and nothing has been written since. In
+// any other case, an existing snapshot with the same ID is deleted.
 func (f *Files) Snapshot(id uint32, generation uint64) error {
 	f.preparing.Lock()
 	defer f.preparing.Unlock()
@@ -123,7 +123,8 @@ func (c *chain) isCurrentSnapshot(id uint32) (bool, error) {
 	return c.top().table.holdsNothing()
 }
 
-// Snapshots returns the entry of each snapshot's newest layer, oldest first.
+// Snapshots lists the snapshots, oldest first. Each snapshot is represented by the superblock entry
+// of its newest layer.
 func (f *Files) Snapshots() []Entry {
 	return slices.DeleteFunc(slices.Clone(f.sb.Load().Layers), func(e Entry) bool { return e.Snapshot == 0 })
 }
@@ -135,8 +136,8 @@ func (f *Files) DeleteSnapshot(id uint32) error {
 	if i < 0 {
 		return nil
 	}
-	// Once the snapshot is deleted, its layers are written in place. That is safe only if their
-	// tables have no unsynced entries other than stamps, so make the tables durable first.
+	// Once the snapshot is deleted, writes go directly to its layers. That is safe only if those
+	// layers' tables have no unsynced entries other than stamps, so make the tables durable first.
 	if err := c.settle(); err != nil {
 		return fmt.Errorf("replica %s: %w", f.dir, err)
 	}

@@ -18,17 +18,17 @@ import (
 
 func snapshotSumsName(id uint32) string { return fmt.Sprintf("snapshot-%08d.sums", id) }
 
-// snapshotSums keeps one snapshot's checksum file open for a scan over its regions. The records
-// have the same format as the volume's, and their stamp is the generation in which the snapshot was
-// taken.
+// snapshotSums keeps one snapshot's checksum file open during a scan over the snapshot's regions.
+// The file's records have the same format as the records in the volume's checksum file. Each
+// record's stamp is the generation in which the snapshot was taken.
 type snapshotSums struct {
 	mu   sync.Mutex
 	id   uint32 // 0 if no file is open
 	file File
 }
 
-// open opens the checksum file of an entry's snapshot. It returns nil if the file does not exist
-// and create is false. The caller must hold s.mu.
+// open opens the checksum file of the snapshot that e describes. If the file does not exist and the
+// create argument is false, open returns nil. The caller must hold s.mu.
 func (s *snapshotSums) open(f *Files, e Entry, create bool) (File, error) {
 	if s.id == e.Snapshot {
 		return s.file, nil
@@ -139,8 +139,9 @@ func (v *View) verify(p []byte, off int64, mustBeRecorded bool) error {
 }
 
 // compareSnapshotSum compares the checksum of a snapshot's region with the recorded checksum. It
-// uses the snapshot's own record if there is one. Otherwise it uses the record of a later snapshot
-// or of the volume, provided that the region has not changed in between.
+// uses the checksum recorded for this snapshot if there is one. Otherwise it uses the checksum
+// recorded for a later snapshot or for the live volume, provided that the region has not changed
+// since this snapshot.
 func (f *Files) compareSnapshotSum(v *View, region int, actual sumRecord) (out wire.Sum, e Entry, err error) {
 	out = wire.Sum{State: wire.SumNew, Sum: actual.sum}
 	f.maps.RLock()
@@ -151,8 +152,8 @@ func (f *Files) compareSnapshotSum(v *View, region int, actual sumRecord) (out w
 	}
 	e = c.entries[index]
 	// Read the region's stamp first, and check afterwards that the region is unmodified since the
-	// snapshot. In the opposite order, a write in between could yield a later stamp, whose checksum
-	// record would describe different content.
+	// snapshot. In the opposite order, a write between the two steps could advance the stamp. The
+	// checksum recorded for that later stamp would describe different content.
 	stamp := f.stampOf(c, region)
 	for i := index; i < len(c.layers); i++ {
 		if i > index {
@@ -212,9 +213,10 @@ func (v *View) position() (*chain, int, error) {
 	return c, v.index, err
 }
 
-// Repair restores a range of a snapshot to p, its original content. Blocks that differ are
-// rewritten in place. It returns volume.ErrDamaged if a damaged block belongs to the base, which is
-// not writable. Repair must not run concurrently with anything that moves blocks.
+// Repair restores a damaged range of a snapshot. p holds the range's original content, and blocks
+// that differ from p are rewritten in place. Repair returns volume.ErrDamaged if a damaged block
+// belongs to the base, which is not writable. Repair must not run concurrently with anything that
+// moves blocks.
 func (f *Files) Repair(v *View, off int64, p []byte) error {
 	g := f.geometry()
 	written := map[*layerFiles]bool{}
@@ -248,7 +250,8 @@ func (f *Files) Repair(v *View, off int64, p []byte) error {
 	return nil
 }
 
-// differs reports whether a range of the layer that slot identifies differs from p.
+// differs reports whether a range of a layer differs from p. The layer is given by its slot, which
+// is its identifier in the block map.
 func (c *chain) differs(slot uint8, s span, p []byte) (bool, error) {
 	actual := make([]byte, s.len())
 	err := c.readSlot(slot, actual, s.from)

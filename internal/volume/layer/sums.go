@@ -53,8 +53,9 @@ func recordCRC(b []byte, region int) uint32 {
 	return crc32.Update(crc32.Checksum(place, castagnoli), castagnoli, b[:offSumCheck])
 }
 
-// Sum returns a region's checksum and whether it matches the recorded one. If there is no valid
-// record and the region was last written before the given generation, Sum records the checksum.
+// Sum returns a region's checksum, and whether it matches the checksum recorded earlier. If no
+// valid checksum is recorded yet, Sum records the new one, provided that the region was last
+// written before the given generation.
 func (f *Files) Sum(region int, generation uint64) (wire.Sum, error) {
 	g := f.geometry()
 	off := int64(region) * g.region

@@ -44,7 +44,7 @@ type Superblock struct {
 	// bytes long.
 	BootID string
 	// Boots counts the kernel boots in which the replica has been opened, starting at 1. Only the
-	// bits in maxBoot are significant.
+	// bits that are set in the mask maxBoot are significant.
 	Boots uint32
 	// Layers lists the layers, oldest first. There is at least one, and the newest receives writes.
 	Layers []Entry
@@ -67,7 +67,7 @@ func (s *Superblock) RecordBoot(bootID string) (same bool) {
 type Entry struct {
 	// Number appears in the names of the layer's files.
 	Number uint32
-	// Snapshot is the ID of the snapshot whose newest layer this is, or 0.
+	// Snapshot is the ID of the snapshot that ends with this layer, or 0 if there is none.
 	Snapshot uint32
 	// Generation and Size are those of the volume when the snapshot was taken.
 	Generation, Size uint64

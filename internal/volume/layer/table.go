@@ -9,18 +9,18 @@ import (
 	"sync"
 )
 
-// A table records, for each region of a layer, the generation in which the region was last written
-// (its stamp) and which of its blocks the layer holds. Entries are made durable before they take
-// effect. As a result, a region without a stamp cannot have been written, and a block that is
-// marked as held is completely durable in the layer.
+// A table holds the metadata of one layer. For each region, it records the generation in which the
+// region was last written (its stamp), and which of the region's blocks the layer holds. Entries
+// are made durable before they take effect. As a result, a region without a stamp cannot have been
+// written, and a block that is marked as held is completely durable in the layer.
 //
-// The exception is a provisional table page. Such a page, and the content of the blocks that it
-// marks as held, are only in the page cache, so the page is valid only until the next boot. After a
-// power failure the previous version of the page applies, and the blocks are read from their old
-// locations.
+// The exception is a provisional table page, which has been written but not synced. The blocks that
+// such a page marks as held have not been synced either. The page is therefore valid only until the
+// next boot. After a power failure the previous version of the page applies, and the blocks are
+// read from their old locations.
 //
-// Only the pages' sequence numbers are kept in memory. The Files type keeps the merged state of all
-// tables.
+// A table keeps only its pages' sequence numbers in memory. The Files type keeps the merged state
+// of all tables.
 type table struct {
 	file    File
 	data    File          // the layer's data file
@@ -96,8 +96,8 @@ func (t *table) each(page int, rows []row, found func(region int, r row) bool) b
 }
 
 // scan calls the callback for each table page that has ever been written, starting at the given
-// page. It ignores on-disk copies of a page whose sequence number is above upTo. If upTo is 0, the
-// limit is each page's entry in t.seqs.
+// page. It ignores any on-disk copy of a page whose sequence number is greater than the upTo
+// argument. If that argument is 0, the limit for each page is the page's sequence number in t.seqs.
 func (t *table) scan(first int, upTo uint64, found func(page int, state pairState, rows []row) bool) (damaged int, err error) {
 	t.pages.RLock()
 	defer t.pages.RUnlock()
@@ -198,9 +198,9 @@ func (t *table) apply(marks []mark) error {
 	return t.err
 }
 
-// applyProvisional writes the row changes in marks without syncing them. A later call to the settle
-// method makes them durable. The content of newly held blocks must already be written. Errors have
-// the same meaning as for the apply method.
+// applyProvisional writes the given row changes to the table without syncing them. A later call to
+// the settle method makes them durable. If a change marks a block as held by the layer, the block's
+// content must already be written. Errors have the same meaning as for the apply method.
 func (t *table) applyProvisional(marks []mark) error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -210,8 +210,8 @@ func (t *table) applyProvisional(marks []mark) error {
 	return t.write(marks, t.boot())
 }
 
-// settle makes durable all table pages that were provisional, that is, written but not yet synced,
-// when it was called.
+// settle makes the table's provisional pages durable. A provisional page has been written but not
+// yet synced. settle covers every page that is provisional at the time of the call.
 func (t *table) settle() error {
 	t.commit.Lock()
 	defer t.commit.Unlock()
@@ -300,9 +300,9 @@ func (t *table) writePages(marks []mark, boot uint64) (done []pageUndo, err erro
 	return done, nil
 }
 
-// next returns the sequence for the next write of a page. Each page is stored as two copies, and
-// the sequence number's parity selects the copy to overwrite. next picks the one that leaves the
-// durable copy intact.
+// next returns the sequence number for the next write of a table page. Each page is stored as two
+// copies, and the number's parity selects the copy to overwrite. next picks a number whose write
+// leaves the durable copy intact.
 func (t *table) next(page int, boot uint64) sequence {
 	if t.provisional[page] {
 		return sequence{t.seqs[page] + 2, boot}
@@ -356,8 +356,8 @@ func syncFile(f File, what string) error {
 	return nil
 }
 
-// permanent hides a full-disk cause from IsFull, so that callers do not retry when space becomes
-// available.
+// permanent converts an error so that IsFull no longer recognizes it as a full-disk error. Callers
+// then do not retry when space becomes available.
 func permanent(err error) error {
 	if IsFull(err) {
 		return fmt.Errorf("%v", err)

@@ -48,9 +48,9 @@ func changed(f *layer.Files, since uint64) []bool {
 	return is
 }
 
-// TestStampsSurvive stamps regions, cuts power and fills the disk in random order. Stamps must
-// persist, and no other region may appear stamped unless power failed while its page was being
-// written.
+// TestStampsSurvive stamps regions, cuts power and fills the disk, in random order. Every completed
+// stamp must persist. Any other region must appear unstamped, unless power failed while that
+// region's table page was being written.
 func TestStampsSurvive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fs := simfs.New(rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 1)))
@@ -92,8 +92,8 @@ func TestStampsSurvive(t *testing.T) {
 	})
 }
 
-// The regions of an unreadable sector count as changed, other regions are unaffected, and later
-// stamps persist.
+// If a sector of a layer's table is unreadable, the regions that it describes count as changed.
+// Other regions are unaffected, and stamps that are written later persist.
 func TestDamagedTable(t *testing.T) {
 	fs := simfs.New(rand.New(rand.NewPCG(1, 1)))
 	f := newTableFiles(t, fs)
@@ -197,8 +197,8 @@ func (f partialWriteFile) WriteAt(p []byte, off int64) (int, error) {
 	return n, errors.Join(err, syscall.ENOSPC)
 }
 
-// A partly written page that cannot be rolled back is a permanent error, because its state stays
-// unknown even after space is freed.
+// If a table page is partly written and the write cannot be rolled back, the error is permanent.
+// The page's state stays unknown even after disk space is freed.
 func TestPartialPageWrite(t *testing.T) {
 	full := false
 	f := newTableFiles(t, partialWriteFS{simfs.New(rand.New(rand.NewPCG(1, 1))), &full})

@@ -62,7 +62,7 @@ func TestThinWrite(t *testing.T) {
 	}
 }
 
-// When a thin write covers only part of a page, only that part is checked for zeros.
+// When WriteThin writes only part of a page, it checks only that part for zeros.
 func TestThinWriteWithinPages(t *testing.T) {
 	f := openNew(t, layer.OS{}, 1<<20)
 	must := orFatal(t)

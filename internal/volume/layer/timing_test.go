@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
 )
 
-// TestCompactionIsInvisible applies the same operations to two volumes, only one of which is
-// compacted and flattened at random times. They must stay equal.
+// TestCompactionIsInvisible applies the same operations to two volumes. One of the volumes is also
+// compacted and flattened at random times. The contents of the two volumes must stay equal.
 func TestCompactionIsInvisible(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		base := rapid.SampledFrom([]int{0, 3 * modelRegion}).Draw(t, "base")

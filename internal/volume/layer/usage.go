@@ -6,8 +6,8 @@ import (
 	"path"
 )
 
-// Usage returns the replica's disk usage in bytes, and how much of it only snapshots need. The
-// values are approximate while blocks are moving.
+// Usage returns the replica's total disk usage in bytes, and the part of that total that is needed
+// only for snapshots. The values are approximate while blocks are moving between layers.
 func (f *Files) Usage() (used, snapshots uint64, err error) {
 	names, err := f.fs.ReadDir(f.dir)
 	if err != nil {

@@ -45,8 +45,8 @@ func (f *Files) View(id uint32) (*View, error) {
 	return v, nil
 }
 
-// current returns the chain and invalidates the cache if the chain has changed. The caller must
-// hold f.maps shared, and v.mu.
+// current returns the replica's layer chain. If the chain has changed, current also invalidates the
+// view's cache. The caller must hold v.mu, and must hold f.maps for reading.
 func (v *View) current() (*chain, error) {
 	c := v.f.chain.Load()
 	if !v.found || v.version != v.f.version {
@@ -62,7 +62,8 @@ func (v *View) current() (*chain, error) {
 	return c, nil
 }
 
-// leaf returns the leaf with the given number, loading it if necessary.
+// leaf returns the view's cache entry with the given number, and loads it from the layer tables if
+// necessary.
 func (v *View) leaf(c *chain, g geometry, number int) (*leaf, error) {
 	if l := v.leaves[number]; l != nil {
 		return l, nil
@@ -111,7 +112,7 @@ func (v *View) withSlots(off, n int64, use func(c *chain, slot func(block int64)
 	})
 }
 
-// leavesFor returns the leaves that cover a range.
+// leavesFor returns the view's cache entries (leaves) that cover a byte range.
 func (v *View) leavesFor(off, n int64) (*chain, map[int]*leaf, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -153,7 +154,8 @@ func (v *View) ReadAt(p []byte, off int64) error {
 // ReadCached always returns false.
 func (v *View) ReadCached([]byte, int64) bool { return false }
 
-// leafSpan returns the bytes covered by one leaf, which is the step size of Extents and Changed.
+// leafSpan returns the number of volume bytes that one entry of the view's cache (a leaf) covers.
+// Extents and Changed work in steps of this size.
 func (v *View) leafSpan() int64 { return rowsPerPage * v.f.geometry().region }
 
 // Extents calls the callback for each hole or data extent in the range, until the callback returns
@@ -211,7 +213,8 @@ func (v *View) HasData(off, n, grain int64, bits []byte) error {
 // Close closes the view and leaves the files open.
 func (v *View) Close() error { return nil }
 
-// LastView returns a cached view, for callers that read a snapshot in chunks.
+// LastView returns a View of the given snapshot, and caches the View for later calls. It is for
+// callers that read a snapshot in chunks.
 func (f *Files) LastView(id uint32) (*View, error) {
 	f.views.Lock()
 	defer f.views.Unlock()
@@ -253,8 +256,8 @@ func (f *Files) verifyBeforeRevert(v *View, off, n int64) error {
 	return v.ReadVerified(make([]byte, v.overlap(off, n)), off)
 }
 
-// divergedSpans returns the parts of a range that the volume reads from a different layer than the
-// snapshot does.
+// divergedSpans returns the parts of a range in which the live volume and the snapshot read from
+// different layers.
 func (f *Files) divergedSpans(v *View, off, n int64) (differs []span, err error) {
 	inside := v.overlap(off, n)
 	err = v.withSlots(off, inside, func(c *chain, slot func(int64) uint8) error {

@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// zeroStep bounds how many bytes are zeroed at once in a layered replica.
+// zeroStep bounds how many bytes are zeroed at once in a replica that has several layers or a base.
 const zeroStep = 8 << 30
 
 // moving is the set of blocks that compaction is moving. Writes to them wait until done is closed.
@@ -17,8 +17,9 @@ type moving struct {
 	done   chan struct{}
 }
 
-// Write records generation as the stamp of each region in the range, unless generation is 0, and
-// then writes p. On a full disk it fails, possibly after writing part of p.
+// Write stamps each region in the range with the given generation, and then writes p. If the
+// generation is 0, no region is stamped. On a full disk Write fails, possibly after writing part of
+// p.
 func (f *Files) Write(p []byte, off int64, generation uint64) error {
 	return f.execute(&request{off: off, n: int64(len(p)), stamp: generation, p: p})
 }
@@ -129,7 +130,8 @@ func putThin(file File, off int64, p []byte) error {
 	})
 }
 
-// DataBytes returns how many bytes a thin write of p at off would write.
+// DataBytes returns how many bytes WriteThin would actually write for p at offset off. All-zero
+// pages do not count.
 func DataBytes(p []byte, off int64) (sum int64) {
 	_ = pages(off, p, func(_, n int64, zero bool) error {
 		if !zero {
@@ -300,9 +302,10 @@ type batch struct {
 
 // commitBatch commits the requests' metadata and then updates the in-memory state. It first writes
 // the content of the blocks that are not yet in a writable layer. It then writes the table rows,
-// which mark those blocks as held and carry the stamps. If possible, it leaves content and rows in
-// the page cache until the next flush. Otherwise it syncs the content before the rows. A power
-// failure at any instant therefore leaves each block with its old or its new content.
+// which carry the stamps and record that the layer holds those blocks. If possible, it leaves both
+// the content and the rows unsynced until the next flush. Otherwise it syncs the content before the
+// rows. A power failure at any instant therefore leaves each block with either its old or its new
+// content.
 func (f *Files) commitBatch(requests []*request) error {
 	c := f.chain.Load()
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[c.target], marks: map[int]mark{}, held: map[int64]bool{}}
@@ -340,11 +343,11 @@ func (b *batch) write() error {
 	return t.apply(marks)
 }
 
-// canDefer reports whether the table rows can stay unsynced until the next flush. This is normally
-// safe: if power fails first, later writes are lost together with the rows, because they went to
-// blocks that only those rows mark as held. It is not safe for a region in which the writable
-// layers already hold blocks. Those blocks are written in place, so the region's stamp must be
-// durable first.
+// canDefer reports whether the changed table rows can stay unsynced until the next flush. This is
+// normally safe, because only those rows make the newly written blocks visible. If power fails
+// before the flush, the rows and the writes to those blocks are lost together. Deferring is not
+// safe for a region in which the writable layers already hold blocks. Those blocks are written in
+// place, so the region's stamp must be durable first.
 func (b *batch) canDefer(marks []mark) bool {
 	if b.into.table.boot() == 0 || b.c.where == nil {
 		return false
@@ -380,9 +383,9 @@ func (b *batch) stampRegion(region int, stamp uint64) {
 	}
 }
 
-// bringUp writes the request's blocks that no writable layer holds yet into the lowest writable
-// layer. The writable layers are those above the newest snapshot. A block gets the request's data
-// if the request covers it, and its current content otherwise.
+// bringUp adds the request's missing blocks to the lowest writable layer. The writable layers are
+// those above the newest snapshot, and a block is missing if none of them holds it yet. A block
+// that the request covers gets the request's data. Any other block gets its current content.
 func (b *batch) bringUp(r *request) error {
 	if b.c.where == nil {
 		r.rest = []span{r.span()}

@@ -47,8 +47,9 @@ func ImageInUse(st *catalog.State, imageID, serverID string) bool {
 	return slices.ContainsFunc(OnImage(st, imageID), func(v *argonv1.Volume) bool { return record.ReadsBase(v, serverID) })
 }
 
-// ParentNeeded reports whether a clone's replica on the same disk reads from the parent replica or
-// may be created from it. If so, the parent replica must stay.
+// ParentNeeded reports whether the parent replica must stay because a clone needs it. A clone needs
+// the parent replica if the clone has a replica on the same disk that reads from the parent or may
+// be created from the parent.
 func ParentNeeded(st *catalog.State, volumeID string, parent *argonv1.Replica) bool {
 	return slices.ContainsFunc(Clones(st, volumeID, 0), func(v *argonv1.Volume) bool {
 		return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return reads(v, r, parent) })
@@ -59,9 +60,9 @@ func reads(clone *argonv1.Volume, r, parent *argonv1.Replica) bool {
 	return record.NeedsBase(clone, r) && (record.SameDisk(r, parent) || record.AwaitsDisk(r) && r.GetServerId() == parent.GetServerId())
 }
 
-// HeldBy returns the clones that prevent a misplaced replica (the parent argument) from moving off
-// its disk. A clone prevents the move if it is not being flattened, and one of its replicas reads
-// from the parent replica and is allowed to stay on that disk.
+// HeldBy returns the clones that prevent the parent argument, a misplaced replica, from moving off
+// its disk. A clone prevents the move if one of the clone's replicas reads from parent and is
+// allowed to stay on parent's disk. A clone that is being flattened does not prevent the move.
 func HeldBy(st *catalog.State, v *argonv1.Volume, parent *argonv1.Replica) []*argonv1.Volume {
 	s := st.Servers.Get(parent.GetServerId())
 	if len(v.GetSnapshots()) == 0 || record.BeingRemoved(parent) || !record.Misplaced(s, v, parent) {
@@ -98,8 +99,8 @@ func ImageUsers(st *catalog.State, imageID string) []string {
 	return ids
 }
 
-// BaseServers returns the servers that have a volume's base, where a new replica does not need to
-// copy it.
+// BaseServers returns the servers that have a volume's base. A new replica on such a server does
+// not need to copy the base.
 func BaseServers(st *catalog.State, v *argonv1.Volume) []string {
 	if id := v.GetBase().GetVolumeId(); id != "" {
 		parent := st.Volumes.Get(id)

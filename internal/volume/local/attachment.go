@@ -43,15 +43,16 @@ type attachment struct {
 	cancel context.CancelFunc
 	opened chan struct{} // closed once file is set and requests can be served
 	ready  chan struct{}
-	// markReady closes ready, when the attachment starts serving or ends.
+	// markReady closes the ready channel. It is called when the attachment starts serving or ends.
 	markReady func()
 	done      chan struct{}
 	idle      chan struct{}  // closed when nothing uses the file any more
 	wg        sync.WaitGroup // goroutines that use the file or wait for it
 
 	file layer.File
-	// syncing serializes syncs. A goroutine locks it before checking a.failed, and unlocks it only
-	// after storing the result of its sync in a.failed. syncs counts the syncs that have started.
+	// The syncing mutex serializes syncs of the volume's file. A goroutine locks the mutex before
+	// it checks a.failed, and unlocks the mutex only after it has stored its sync result in
+	// a.failed. The syncs field counts the syncs that have started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 

@@ -232,8 +232,9 @@ func (s *Store) failureMarker(volumeID string) string {
 	return filepath.Join(s.opts.RunDir, volumeID+".failed")
 }
 
-// failure returns the volume's earlier disk failure if its guest is still running, because that
-// guest may rely on the lost data. If the guest is not running, failure clears the marker.
+// failure returns the volume's earlier disk error if the guest is still running, because that guest
+// may rely on data that the error lost. If the guest is not running, the method clears the failure
+// marker instead.
 func (s *Store) failure(volumeID string, guestRuns bool) error {
 	if !guestRuns {
 		_ = os.Remove(s.failureMarker(volumeID)) // usually does not exist

@@ -114,11 +114,13 @@ func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) erro
 	return nil
 }
 
-// recentRecord returns the volume's cached record if the supports callback returns true for it, and
-// otherwise the latest record. The cache is often behind, because a new primary can connect before
-// the cache shows its attachment. recentRecord then waits for the cache to update and makes a
-// quorum read at the same time. It uses whichever finishes first, because the failure that caused
-// the failover may have stalled either one.
+// recentRecord returns the volume's cached record if the supports callback accepts that record.
+// Otherwise it returns the latest record. The cache is often stale, because a new primary can
+// connect before the cache shows the new attachment.
+//
+// To get the latest record, recentRecord waits for a cache update and makes a quorum read at the
+// same time. It uses the first result. It tries both because a server failure may have stalled
+// either the cache or the read.
 func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func(*argonv1.Volume) bool) (*argonv1.Volume, error) {
 	fromView := func() *argonv1.Volume {
 		if v := s.View.Volume(volumeID); supports(v) {

@@ -96,10 +96,10 @@ func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 		return NeedsPromotion, nil
 	}
 	// The replica may have been sealed in an epoch older than the volume's. That is normal if
-	// attempts to attach the volume failed while this replica was missing, but it can also mean
+	// attempts to attach the volume failed while this replica was missing. But it can also mean
 	// that the disk is an outdated copy. Such a replica therefore stays in the in-sync set in only
-	// two cases: no other in-sync replica is reachable, or the volume has a primary, which then
-	// decides whether to keep it.
+	// two cases. The first is that no other in-sync replica is reachable. The second is that the
+	// volume has a primary, which then decides whether to keep the replica.
 	missedEpoch := record.InSync(r) && c.GetSealedEpoch() < v.GetEpoch() && othersInSync && v.GetAttachment() == nil
 	if missedEpoch || !sameLineage && !record.BeingRemoved(r) {
 		distrust(r, "found on a disk that was added", now)
@@ -128,7 +128,8 @@ func (c Candidate) relocate(v *argonv1.Volume, r *argonv1.Replica, now time.Time
 }
 
 // awaitPromotion empties the in-sync set, so that the volume is not served until a replica is
-// promoted. The recorded set is older than the candidate and cannot be trusted.
+// promoted. The in-sync set in the catalog cannot be trusted, because it is older than the replica
+// that was found on the disk (c).
 func (c Candidate) awaitPromotion(v *argonv1.Volume, now time.Time) {
 	for _, r := range v.GetReplicas() {
 		if record.InSync(r) || r.GetId() == c.GetReplicaId() {
@@ -147,11 +148,12 @@ func distrust(r *argonv1.Replica, reason string, now time.Time) {
 }
 
 // skipGenerations advances the volume's generation past every generation that primaries may have
-// used in epochs up to and including the sealed argument. This is needed when the catalog was
-// restored from a backup that predates that epoch. Otherwise a new write could stamp a region with
-// the generation that it already has, and the region's stale checksum would be treated as valid.
-// The calculation assumes that fewer than 2^32 generations pass between two such skips, and that
-// the epoch increases after every skip.
+// used up to and including the given sealed epoch. The skip is needed when the catalog was restored
+// from a backup that predates that epoch. Without the skip, a new write could leave a region's
+// stamp unchanged, and the region's stale checksum would be treated as valid.
+//
+// The calculation assumes that fewer than 2^32 generations pass between two skips, and that the
+// epoch increases after every skip.
 func skipGenerations(v *argonv1.Volume, sealed uint64) {
 	if sealed < maxFoundNumber {
 		v.Generation = max(v.GetGeneration(), (sealed+1)<<32)

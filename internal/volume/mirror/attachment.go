@@ -37,8 +37,9 @@ type View interface {
 	VolumeChanged(id string) <-chan struct{}
 }
 
-// Message is one request to a replica within a session. The link owns its data until Done is
-// called, or until Link.Close reports the buffers free.
+// Message is one request to a replica within a session. The Link that sends the message owns the
+// message's data buffer until Done is called, or until Link.Close reports that the buffers are
+// free.
 type Message struct {
 	wire.Message
 	// Done is called exactly once. The Info is set in the response to wire.BeginSync. The error is
@@ -72,8 +73,8 @@ type Dialer interface {
 type Options struct {
 	VolumeID string
 	Primary  volume.Primary
-	// Epoch is the record's epoch when the decision to attach was made. Attach fails with
-	// volume.ErrDeposed if another server attached first.
+	// Epoch is the epoch that the volume's record had when the caller decided to attach the volume.
+	// Attach fails with volume.ErrDeposed if another server attached the volume first.
 	Epoch   uint64
 	Catalog Catalog
 	View    View
@@ -219,8 +220,8 @@ func (a *Attachment) Err() error {
 }
 
 // Detach ends the attachment cleanly: it completes in-flight requests, flushes all replicas and
-// releases the record. If ctx is done first, Detach abandons the attachment and returns ctx's
-// error.
+// records in the catalog that the volume is detached. If ctx is done first, Detach abandons the
+// attachment and returns ctx's error.
 func (a *Attachment) Detach(ctx context.Context) error {
 	a.run(a.core.Detach)
 	select {

@@ -29,8 +29,8 @@ func (NoBarrier) Meet(context.Context, string, int) error { return nil }
 type barrierState struct {
 	present int
 	all     chan struct{}
-	// changed is closed when a participant arrives and when the last one leaves. Once all have
-	// left, the next arrival starts a new barrier.
+	// The changed channel is closed when a participant arrives and when the last participant
+	// leaves. Once all participants have left, the next arrival starts a new barrier.
 	changed chan struct{}
 }
 
@@ -79,10 +79,10 @@ func (m *Barrier) begin(name string) *barrierState {
 	return g
 }
 
-// JoinSnapshot lets the caller take part in a group snapshot alongside the group's volumes. Once
-// every volume has been assigned its snapshot generation, and while writes are still running, it
-// calls the stop callback to pause the workload. It returns when all volumes are paused. The paused
-// workload's state is then consistent with the snapshots.
+// JoinSnapshot lets the caller pause a workload as part of a group snapshot of the workload's
+// volumes. It first waits until every volume has been assigned its snapshot generation. It then
+// calls the stop callback to pause the workload, while the volumes still accept writes. It returns
+// when all volumes are paused. The workload's state is then consistent with the snapshots.
 func (m *Barrier) JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	if err := m.awaitAll(ctx, group+"/"+barrierReady, volumes); err != nil {
 		return err

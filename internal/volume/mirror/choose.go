@@ -25,7 +25,7 @@ var (
 type replicaProbe struct {
 	up   bool
 	info wire.Info
-	// gone means that the replica's server has no lease, so waiting for it is pointless.
+	// gone means that the replica's server has no lease, so waiting for the replica is pointless.
 	gone  bool
 	local bool
 }

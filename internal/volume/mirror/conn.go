@@ -20,9 +20,9 @@ const (
 	// pingEvery is the ping interval of an active connection. Idle connections are pinged in
 	// rotation.
 	pingEvery = time.Second
-	// responseTimeout is how long a replica's server may stay silent while a response is due before
-	// the connection counts as broken. The effective value can be up to half a second shorter. TCP
-	// alone would take minutes to notice dropped packets.
+	// responseTimeout is how long the primary waits for an expected response from a silent server.
+	// After that, the connection counts as broken. The actual wait can be up to half a second
+	// shorter. TCP alone would take minutes to notice dropped packets.
 	responseTimeout = 3 * time.Second
 )
 
@@ -117,9 +117,9 @@ func (l *replicaConn) hello(g wire.Greeting) (wire.Info, error) {
 	return info, err
 }
 
-// maxInlinePending is the number of outstanding messages below which the caller writes the next one
-// itself, to avoid waking the writer goroutine. Above that, it is better to let the writer batch
-// the messages.
+// maxInlinePending limits direct writes to the connection. While fewer messages than this are
+// outstanding, the caller writes the next message itself, which avoids waking the writer goroutine.
+// With more messages outstanding, it is better to let the writer goroutine batch them.
 const maxInlinePending = 3
 
 // Send queues a message for the writer goroutine, or writes it directly if the now argument is
@@ -177,8 +177,8 @@ func (l *replicaConn) close(clean bool) {
 	l.wg.Wait()
 }
 
-// fail closes the connection with err. Only the first call has an effect. The reader completes the
-// pending messages when it exits; their buffers may be in use until then.
+// fail closes the connection with err. Only the first call has an effect. The reader goroutine
+// completes the pending messages when it exits. The messages' buffers may be in use until then.
 func (l *replicaConn) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

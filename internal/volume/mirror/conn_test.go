@@ -40,8 +40,8 @@ func (e *echo) connect(context.Context) (net.Conn, error) {
 	return here, nil
 }
 
-// All idle links to a server together send only as many pings as one link would, and each still
-// detects a silent server.
+// The idle links to one server share their pings: together they send only as many as a single link
+// would. Each link must still detect that the server has stopped responding.
 func TestIdleLinks(t *testing.T) {
 	const volumes, want = 20, 10
 	synctest.Test(t, func(t *testing.T) {

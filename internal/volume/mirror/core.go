@@ -25,8 +25,8 @@ type Config struct {
 	// Continue is true if the workload that used the previous attachment is still running and will
 	// use this attachment. That workload must see every acknowledged write, flushed or not.
 	Continue bool
-	// Timeout is how long a new attachment waits for unresponsive in-sync replicas, once a replica
-	// that could be the resync source has responded.
+	// Timeout is how long a new attachment waits for unresponsive in-sync replicas. The timeout
+	// applies only after a replica that could be the resync source has responded.
 	Timeout time.Duration
 	// DropAfter is how long an in-sync replica may be unreachable before the primary removes it
 	// from the set. Writes wait for it until then.
@@ -34,18 +34,19 @@ type Config struct {
 	// StallAfter is how long a connected replica may leave a request unanswered before it counts as
 	// unreachable.
 	StallAfter time.Duration
-	// A replica is removed from the in-sync set as slow if, for a period of SlowAfter, its
-	// responses arrive more than LateThreshold later than another replica's. It is resynced after a
-	// delay of SlowBackoff, which doubles each time that this recurs (slow.go).
+	// These fields control the removal of slow replicas from the in-sync set (slow.go). A response
+	// is late if it arrives more than LateThreshold after another replica's response. A replica is
+	// removed once its responses have been late for SlowAfter. The replica is resynced after a
+	// delay of SlowBackoff. That delay doubles each time the replica is removed again.
 	LateThreshold, SlowAfter, SlowBackoff time.Duration
 	// RetryAfter is the delay before retrying a write to a full disk or a failed resync.
 	RetryAfter time.Duration
 	// RollEvery is how long writes are stamped with one generation before the primary starts (rolls
 	// to) the next. After a failure, the data written since the second-to-last roll is resynced.
 	RollEvery time.Duration
-	// FlushStreak is how many times in a row a client must flush after a single write before the
-	// primary expects another flush and sends the next write with FUA (flush.go). Zero disables
-	// this prediction.
+	// FlushStreak is the threshold for flush prediction (flush.go). It counts consecutive client
+	// flushes that each follow exactly one write. At the threshold, the primary expects the pattern
+	// to continue and sends the next write with FUA. Zero disables the prediction.
 	FlushStreak int
 	// Grain is the size in bytes of the unit in which a resync lists changed data and copies it.
 	// Chunks is how many such units are copied concurrently to each resyncing replica while the
@@ -316,8 +317,9 @@ func (c *Core) RecordChanged(now time.Duration, v *argonv1.Volume) []Effect {
 	})
 }
 
-// Detach starts a clean shutdown: it rejects new requests, flushes everything and releases the
-// record. Ended returns true once that is complete.
+// Detach starts a clean shutdown: the Core rejects new requests, flushes all replicas and records
+// in the catalog that the volume is detached. The Ended method returns true once the shutdown is
+// complete.
 func (c *Core) Detach(now time.Duration) []Effect {
 	return c.event(now, func() {
 		if c.phase == closing {
@@ -365,7 +367,8 @@ func (c *Core) end(err error, clean bool) {
 	}
 	c.phase, c.err = ended, err
 	for _, p := range c.peers {
-		// Drop sessions before completing requests, whose buffers they may still be using.
+		// Drop the replica sessions before completing the client requests, because the sessions may
+		// still be using the requests' buffers.
 		c.emit(Effect{Drop: true, Peer: p.id, Session: p.session, Clean: clean && p.role == member})
 	}
 	for _, o := range append(slices.Clone(c.inflight), c.blocked...) {

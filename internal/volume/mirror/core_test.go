@@ -85,9 +85,9 @@ func TestGrowthOnFullDisk(t *testing.T) {
 }
 
 // A resync does not start until the previous attempt's outcome is in the volume's record. Otherwise
-// it could use an outdated base generation (the generation from which changes are copied). This
-// matters if the resync erases the replica: the next primary detects the erasure only if it uses
-// the same base generation or an earlier one.
+// the resync could use an outdated base generation, which is the generation from which changes are
+// copied. An outdated value matters if the resync erases the replica. The next primary detects the
+// erasure only if its own base generation is no later than the one that this resync used.
 func TestResyncWaitsForPreviousOutcome(t *testing.T) {
 	v := testVolume(inSyncState, behindState)
 	v.Replicas[1].EqualBefore = 2

@@ -9,9 +9,9 @@ type extent struct {
 // maxExtents bounds the number of extents in one lookup.
 const maxExtents = 512
 
-// Extents implements nbd.Extents if the primary's own server has an in-sync replica, and otherwise
-// reports nothing. That interface requires the result to reflect every acknowledged write, so
-// Extents checks both before and after the lookup that the replica has all such writes.
+// Extents implements nbd.Extents. It reports nothing unless the primary's own server has an in-sync
+// replica. The interface requires the result to reflect every acknowledged write. Extents therefore
+// checks, before and after the lookup, that the local replica has all acknowledged writes.
 func (a *Attachment) Extents(off, length int64, found func(n int64, hole, zero bool) (more bool)) error {
 	link := a.trustedLocalLink()
 	if link == nil {

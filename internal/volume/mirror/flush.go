@@ -13,12 +13,13 @@ import (
 
 // flushState tracks which changes have been flushed.
 type flushState struct {
-	// plain counts the modifying requests that were sent without FUA. covered counts those that
-	// have since become durable on all in-sync replicas. Initially plain is higher than covered,
-	// because the previous primary may have left unflushed writes.
+	// The plain field counts the modifying requests that were sent without FUA. The covered field
+	// counts how many of them have since become durable on all in-sync replicas. Initially, plain
+	// is higher than covered, because the previous primary may have left unflushed writes.
 	plain, covered uint64
-	// changes counts the client's modifying requests since its last flush. streak counts how many
-	// flushes in a row each followed exactly one such request.
+	// The changes field counts the client's modifying requests since the client's last flush. The
+	// streak field counts the consecutive flushes that were each preceded by exactly one modifying
+	// request.
 	changes, streak int
 }
 

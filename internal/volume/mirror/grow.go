@@ -5,9 +5,10 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file grows a volume. It resizes the replicas first, then updates the record, and then
-// accepts requests for the new range. The next primary therefore finds replicas that are at least
-// as large as the record, and any excess reads as zeros on all of them.
+// This file implements growing a volume. The primary first resizes the replicas, then updates the
+// volume's record, and then accepts requests for the new range. The next primary therefore finds
+// replicas that are at least as large as the recorded size. Any range beyond that size reads as
+// zeros on every replica.
 
 // resizeState is the state of a resize.
 type resizeState struct {

@@ -33,7 +33,8 @@ type recipients uint8
 const (
 	// oneMember is any one member of the in-sync set, for reads.
 	oneMember recipients = iota
-	// members selects every replica that must respond before a request is acknowledged.
+	// The members constant selects every replica that must respond before a request is
+	// acknowledged.
 	members
 	// nextMembers selects the replicas that will be in the next in-sync set.
 	nextMembers
@@ -67,7 +68,7 @@ type op struct {
 	generation uint64
 	info       wire.Info // response to BeginSync
 
-	// The following are masks of peer bits.
+	// The following fields are bit masks with one bit per replica (peer).
 	pending uint32 // peers that have yet to complete the operation
 	held    uint32 // peers that received it in their current session and may access its buffer
 	full    uint32 // peers that are out of space; retried at retryAt
@@ -81,11 +82,12 @@ type op struct {
 	run            int   // which of the target's resync attempts this belongs to
 	// optional makes a read fail instead of waiting if no replica can serve it.
 	optional bool
-	// missing is set if some replica lacks the operation's snapshot.
+	// The missing field is true if some replica lacks the snapshot that the operation refers to.
 	missing bool
 	err     error
 
-	// onLocked, if set, is called instead of sending the operation once it has its lock.
+	// onLocked is an optional callback. If it is set, the Core calls it when the operation has
+	// acquired its range lock, and does not send the operation to the replicas.
 	onLocked func(*op)
 	// read is a callback that runs when an in-sync replica has served the read. The callback must
 	// either finish the operation or continue it.
@@ -322,7 +324,8 @@ func (c *Core) settle(o *op) {
 			return
 		}
 	default:
-		// Nothing is acknowledged while a replica is leaving the set; see tryPropose.
+		// No client request is acknowledged while a replica is leaving the in-sync set; see
+		// tryPropose.
 		if o.req != nil && c.anyLeaving() && !c.breaks(BreakAckBeforeShrink) {
 			return
 		}
@@ -360,7 +363,7 @@ func (c *Core) completeRequest(o *op) {
 	c.emit(Effect{Complete: o.req, Err: o.err})
 }
 
-// settleAll re-evaluates all in-flight operations after the set has changed.
+// settleAll re-evaluates all in-flight operations after the in-sync set has changed.
 func (c *Core) settleAll() {
 	for _, o := range slices.Clone(c.inflight) {
 		switch {
@@ -397,7 +400,8 @@ func (c *Core) anyFull() bool {
 }
 
 func (c *Core) noteFull(o *op, p *peer) {
-	// No client request waits for a Prepare, so only the snapshot is delayed.
+	// A Prepare message is part of taking a snapshot, and no client request waits for it. Only the
+	// snapshot is therefore delayed.
 	if s := c.take.snapshot; o.verb == wire.Prepare && s != nil {
 		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()), "snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server", s.GetName(), p.id)
 		return

@@ -24,8 +24,8 @@ const (
 	catching
 	// A syncing replica is being resynced and receives every new write.
 	syncing
-	// A joining replica has been fully copied. It must respond to every request from now on, and
-	// enters the set once it has been flushed.
+	// The joining role is for a replica whose resync has copied all data. The replica must respond
+	// to every request from now on. It enters the in-sync set once it has been flushed.
 	joining
 	// member is the role of a replica that is in the in-sync set.
 	member
@@ -51,8 +51,8 @@ type peer struct {
 	outstanding int  // number of outstanding messages
 	lastHeard   time.Duration
 
-	// These fields apply to a replica in the in-sync set. They hold the incarnation that the
-	// catalog records for it and, if it must leave the set, the reason.
+	// These fields apply to a replica in the in-sync set. They hold the replica's incarnation as
+	// recorded in the catalog. If the replica must leave the set, they also hold the reason why.
 	incarnation uint64
 	lost        bool
 	failed      bool
@@ -60,7 +60,8 @@ type peer struct {
 
 	lag lag
 
-	// retiring is set if the record asks for the replica to leave the set.
+	// The retiring field is true if the volume's record asks for the replica to leave the in-sync
+	// set.
 	retiring bool
 
 	// These fields hold the replica's resync state. The run field numbers the resync attempts, so
@@ -112,8 +113,8 @@ func (p *peer) update(r *argonv1.Replica) {
 	p.behind = r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC && !p.retiring
 }
 
-// syncPeers applies external changes to the record: added replicas, and the removal of replicas
-// outside the set.
+// syncPeers updates the Core's peers after another component has changed the volume's record. It
+// adds the new replicas, and removes the out-of-sync replicas that were deleted from the record.
 func (c *Core) syncPeers(v *argonv1.Volume) {
 	recorded := map[uint32]*argonv1.Replica{}
 	for _, r := range v.GetReplicas() {
@@ -136,8 +137,8 @@ func (c *Core) syncPeers(v *argonv1.Volume) {
 	}
 }
 
-// remove deletes a peer that is no longer in the record. It waits for the session to end, because
-// the connection may access buffers until then.
+// remove deletes a peer whose replica is no longer in the volume's record. It waits for the peer's
+// session to end, because the connection may access buffers until then.
 func (c *Core) remove(p *peer) {
 	p.removed, p.behind = true, false
 	if p.role != outside {
@@ -158,8 +159,9 @@ func (c *Core) hangUp(p *peer) {
 	}
 }
 
-// requiredMask returns the peers whose response is required for an acknowledgment (I1): the
-// recorded set, and any replica that a proposal may be adding to it (I5).
+// requiredMask returns the replicas that must respond before a request is acknowledged (rule I1).
+// They are the in-sync set as recorded in the catalog, plus any replica that a pending proposal may
+// be adding to that set (rule I5).
 func (c *Core) requiredMask() uint32 {
 	var m uint32
 	for _, p := range c.peers {
@@ -324,7 +326,7 @@ func (c *Core) ServerGone(now time.Duration, serverID string, gone bool) []Effec
 	})
 }
 
-// markLost records that a member must leave the set.
+// markLost records that a replica must leave the in-sync set.
 func (c *Core) markLost(p *peer, reason string) {
 	if p.role != member && p.role != leaving && !p.caughtUp {
 		return
@@ -332,13 +334,14 @@ func (c *Core) markLost(p *peer, reason string) {
 	p.lost, p.reason = true, reason
 }
 
-// markDiskFailed records that a member reported a disk failure (I8).
+// markDiskFailed records that an in-sync replica reported a disk failure (rule I8).
 func (c *Core) markDiskFailed(p *peer, what string, err error) {
 	p.failed, p.info.Health = true, wire.Failed
 	c.markLost(p, fmt.Sprintf("%s failed: %v", what, err))
 }
 
-// leave starts removing a peer from the set. The removal takes effect once the catalog commits it.
+// leave starts removing a replica from the in-sync set. The removal takes effect once the catalog
+// commits it.
 func (c *Core) leave(p *peer, reason string) {
 	p.role, p.reason, p.caughtUp, p.copy = leaving, reason, false, nil
 	p.run++
@@ -409,9 +412,10 @@ func (c *Core) evictMembers() {
 	}
 }
 
-// retire removes a member that the record marks as retiring, provided that the desired number of
-// healthy members remains. As with any removal, the record is updated before anything is
-// acknowledged without the replica (I3).
+// retire removes a replica from the in-sync set if the volume's record marks the replica as
+// retiring. It does so only if the desired number of healthy in-sync replicas remains. As with any
+// removal, the catalog is updated before any request is acknowledged without the replica's response
+// (rule I3).
 func (c *Core) retire() {
 	if c.phase != serving || c.proposed != nil || c.anyLeaving() {
 		return
@@ -434,11 +438,12 @@ func (c *Core) retire() {
 // retired is the reason recorded for a replica that was asked to leave.
 const retired = "retired because enough other replicas are in sync"
 
-// cancelEvictions stops the removal of replicas from the in-sync set if none of the replicas that
-// would remain is healthy. It restores only replicas that the record still lists as in sync. It
-// does nothing until the catalog has recorded the choice of resync source (the settling phase),
-// because the replicas may then differ from the source. In that phase, Core.reopen chooses another
-// source instead.
+// cancelEvictions stops the removal of replicas from the in-sync set if no healthy replica would
+// remain. It restores only the replicas that the volume's record still lists as in sync.
+//
+// It does nothing in the settling phase, when the resync source has been chosen but is not yet
+// recorded in the catalog. In that phase the other replicas may differ from the source, so
+// Core.reopen chooses a new source instead.
 func (c *Core) cancelEvictions() {
 	if c.phase == settling || c.proposed != nil || slices.ContainsFunc(c.peers, (*peer).healthy) {
 		return

@@ -47,13 +47,13 @@ func (c *Core) removes(want []Member) bool {
 	})
 }
 
-// anyLeaving reports whether a replica is leaving the set.
+// anyLeaving reports whether a replica is leaving the in-sync set.
 func (c *Core) anyLeaving() bool {
 	return slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role == leaving })
 }
 
-// hasUpdates reports whether any change other than to the in-sync set is waiting to be written to
-// the volume's record.
+// hasUpdates reports whether any change is waiting to be written to the volume's record. Changes to
+// the in-sync set do not count.
 func (c *Core) hasUpdates() bool {
 	return len(c.recordableFacts()) > 0 || c.take.flushed || c.grow.done || c.rollback.flushed || c.scrub.flushed
 }
@@ -122,7 +122,7 @@ func (c *Core) Committed(now time.Duration, v *argonv1.Volume) []Effect {
 	})
 }
 
-// adoptSet updates the peers' roles to match the recorded set.
+// adoptSet updates the peers' roles to match the in-sync set that the catalog records.
 func (c *Core) adoptSet() {
 	for _, p := range c.peers {
 		in := c.inSet(p.id)

@@ -28,14 +28,14 @@ type Proposal struct {
 	Epoch uint64
 	// InSync is the complete desired in-sync set. It is never empty.
 	InSync []Member
-	// Reasons explains why replicas leave the set, keyed by replica ID.
+	// Reasons explains why replicas leave the in-sync set. It is keyed by replica ID.
 	Reasons map[uint32]string
 	// Generation, if not 0, is the generation with which the primary will stamp writes.
 	Generation uint64
-	// EqualBefore, if not 0, means that all writes of earlier generations are durable on every
-	// replica in the recorded set.
+	// EqualBefore, if not 0, is a generation. All writes of earlier generations are durable on
+	// every replica that the catalog records as in sync.
 	EqualBefore uint64
-	// Facts describes the progress of replicas outside the set.
+	// Facts describes the resync progress of out-of-sync replicas.
 	Facts []fact
 	// Taken, if not nil, is a snapshot that is now durable on all of InSync.
 	Taken *Taken
@@ -112,17 +112,17 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 	return nil
 }
 
-// fact is one event in the resync of a replica outside the set.
+// fact is one event in the resync of an out-of-sync replica.
 type fact struct {
-	// emptied is a replica that has lost all of its data and snapshots.
+	// The emptied field is the ID of a replica that has lost all of its data and snapshots.
 	emptied uint32
 	// reached is the ID of a replica that now has a complete, flushed copy of the snapshot whose ID
 	// is in the snapshot field. The replica's data equals that snapshot, except for what the resync
 	// has written since.
 	reached, snapshot uint32
-	// copied is the ID of a replica whose resync has progressed to the byte offset in the "to"
-	// field. Data before that offset can differ from the source only if it was written in the
-	// generation in the "base" field, or later.
+	// The copied field is the ID of a replica whose resync has progressed to the byte offset
+	// fact.to. Data before that offset can differ from the resync source only if it was written in
+	// generation fact.base or later.
 	copied uint32
 	to     uint64
 	base   uint64
@@ -130,7 +130,8 @@ type fact struct {
 
 func (f fact) about(id uint32) bool { return f.emptied == id || f.reached == id || f.copied == id }
 
-// applyUpdates applies the parts of a proposal that do not concern the set. It is idempotent.
+// applyUpdates applies the parts of a proposal that do not concern the in-sync set. It is
+// idempotent.
 func applyUpdates(v *argonv1.Volume, p Proposal, now time.Time) {
 	for _, s := range v.GetSnapshots() {
 		if t := p.Taken; t != nil && s.GetId() == t.ID && s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING {
@@ -205,8 +206,9 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	}
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == m.ID && r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {
-			// The promoted replica has no record of the writes that it missed, so the other
-			// replicas must be resynced from the last generation in which they were equal to it.
+			// The promoted replica does not know which writes it missed. The other replicas must
+			// therefore be resynced from the last generation in which they were equal to the
+			// promoted replica.
 			v.EqualBefore = min(v.GetEqualBefore(), r.GetEqualBefore())
 		}
 	}

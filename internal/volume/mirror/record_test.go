@@ -192,7 +192,8 @@ func TestApplyUpdates(t *testing.T) {
 	if v.DesiredSizeBytes != 0 || v.RollbackTo != 0 || v.Scrub.Finished != 2 || v.Scrub.Regions != 3 {
 		t.Errorf("after finishing all desired changes: %v", v)
 	}
-	// Replica 3 left the set before snapshot 2 was taken, so promoting it loses that snapshot.
+	// Replica 3 left the in-sync set before snapshot 2 was taken, so promoting replica 3 loses that
+	// snapshot.
 	v.Snapshots[1].ReplicaIds = []uint32{1, 2}
 	if err := Promote(v, Member{ID: 3, Incarnation: 1}, 0, now); err != nil {
 		t.Fatal(err)

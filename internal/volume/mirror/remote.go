@@ -74,7 +74,8 @@ func (l *remoteLink) open(ctx context.Context, session uint64) (*replicaConn, wi
 	return newReplicaConn(ctx, nc, l.greeting, session)
 }
 
-// supervise waits for a connection or the link to end, and then closes both.
+// supervise waits until either the given connection or the whole link ends. It then closes the
+// connection and the link.
 func (l *remoteLink) supervise(conn *replicaConn) {
 	leave := l.remote.pinger.add(conn)
 	select {
@@ -103,9 +104,10 @@ func (l *remoteLink) bulkConn() *replicaConn {
 	if len(l.extra) > 0 {
 		best = slices.MinFunc(l.extra, func(a, b *replicaConn) int { return cmp.Compare(a.load.Load(), b.load.Load()) })
 	}
-	// Open another connection if even the least loaded one is saturated. This requires the session
-	// ID that the replica assigned, so skip it if the replica assigned none (ID 0). The replica
-	// would treat a handshake with ID 0 as the start of a new session, and end the current one.
+	// Open another connection if even the least loaded connection is saturated. Joining the session
+	// requires a session ID, so skip this step if the replica assigned none (ID 0). The replica
+	// would treat a handshake with ID 0 as the start of a new session, and would end the current
+	// session.
 	if best.load.Load() >= saturatedBytes && len(l.extra) < l.remote.ExtraConns && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
 		l.joining = true
 		l.wg.Go(l.join)

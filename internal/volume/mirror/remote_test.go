@@ -251,7 +251,7 @@ func TestRemoteLinkRefused(t *testing.T) {
 }
 
 // TestRemoteLinkBreaks cuts the connection under load. Every message must complete exactly once,
-// and Close must return only after the last.
+// and Close must return only after the last message has completed.
 func TestRemoteLinkBreaks(t *testing.T) {
 	s := newReplicaServer(t)
 	for round := range 20 {

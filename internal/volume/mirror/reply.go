@@ -34,7 +34,8 @@ func (c *Core) Reply(now time.Duration, peerID uint32, session, id uint64, info 
 	})
 }
 
-// readReply handles a member's response to a read, and tries another member if it failed.
+// readReply handles an in-sync replica's response to a read. If the read failed, readReply tries
+// another in-sync replica.
 func (c *Core) readReply(o *op, p *peer, err error) {
 	switch out := wire.StatusOf(err); {
 	case out == wire.OK:

@@ -32,13 +32,14 @@ import (
 
 // resyncState is the state of one replica's resync.
 type resyncState struct {
-	// have is the set of snapshots that the replica holds completely.
+	// The have field is the set of snapshots that the replica holds completely.
 	have map[uint32]bool
 	// view is the snapshot being copied, or nil for the live volume.
 	view *argonv1.Snapshot
-	// base is the oldest generation whose writes can differ between the replica and the source. A
-	// base of 0 means that everything can differ. An earlier, partial resync has copied the data
-	// before offset resumeTo, where only writes of generation resumeBase or later can differ.
+	// The base field is the oldest generation whose writes can differ between the replica and the
+	// resync source. A base of 0 means that all data can differ. If an earlier resync was
+	// interrupted, it has already copied the data before the offset resumeTo. In that part of the
+	// volume, only writes of generation resumeBase or later can differ.
 	base, resumeBase uint64
 	resumeTo         int64
 	emptied          bool // the replica holds only what this resync has written
@@ -63,9 +64,9 @@ type resyncState struct {
 	joinAfter time.Duration
 }
 
-// startBase returns the generation to send with BeginSync, from which changes will be copied. A
-// result of 0 makes the replica erase its data. It is returned only if no such generation is known,
-// either for the replica itself or from an earlier partial resync.
+// startBase returns the generation from which the resync copies changes. The primary sends that
+// generation in BeginSync. A result of 0 makes the replica erase its data. The result is 0 only if
+// neither the replica's own history nor an earlier partial resync provides a starting generation.
 func (cp *resyncState) startBase() uint64 { return cmp.Or(cp.resumeBase, cp.base) }
 
 // resyncing reports whether the replica is being resynced.
@@ -89,9 +90,9 @@ func (c *Core) tryResync() {
 }
 
 // mayResync reports whether a replica's resync should start. The outcome of the replica's previous
-// resync must be in the catalog first, so that this resync and the next primary agree on the base
-// generation (the generation from which changes are copied). If this resync erases the replica, a
-// next primary that used a later base generation would not detect the erasure.
+// resync must be in the catalog first. That makes this resync and the next primary agree on the
+// base generation, from which changes are copied. If they disagreed and this resync erased the
+// replica, a next primary with a later base generation would not detect the erasure.
 func (c *Core) mayResync(p *peer) bool {
 	return p.role == outside && p.behind && p.session != 0 && !p.closing && p.outstanding == 0 && c.now >= p.nextCopy &&
 		!c.inSet(p.id) && !c.grow.active && !slices.ContainsFunc(c.facts, func(f fact) bool { return f.about(p.id) })
@@ -178,9 +179,10 @@ func (c *Core) copySize(p *peer) int64 {
 	return c.cfg.Size
 }
 
-// snapshotTaken makes the replicas that were copying the live volume (the syncing role) copy the
-// new snapshot first (the catching role). At this instant, each such replica differs from the
-// snapshot exactly in the regions that its resync has not copied yet.
+// snapshotTaken redirects the running resyncs to a new snapshot. Each replica that was copying the
+// live volume (the syncing role) now copies the snapshot first (the catching role). At this
+// instant, such a replica differs from the snapshot exactly in the regions that its resync has not
+// copied yet.
 func (c *Core) snapshotTaken(s *argonv1.Snapshot) {
 	for _, p := range c.peers {
 		if p.role != syncing {
@@ -220,9 +222,9 @@ func (c *Core) list(p *peer) {
 	})
 }
 
-// sourceListed handles the list of changed regions from an in-sync replica. It then requests the
-// same list from the replica being resynced, unless that replica was erased. The second list is
-// needed because that replica may hold unacknowledged writes that no in-sync replica has.
+// sourceListed handles the list of changed regions from the resync source. It then asks the
+// resyncing replica for its own list, unless the resyncing replica was erased. The second list is
+// needed because the resyncing replica may hold unacknowledged writes that no in-sync replica has.
 func (c *Core) sourceListed(o *op) {
 	p := o.target
 	if c.finishIfAborted(o) {
@@ -239,8 +241,8 @@ func (c *Core) sourceListed(o *op) {
 	c.send(o, p)
 }
 
-// listed merges the changed regions reported by the replica being resynced with those reported by
-// the resync source.
+// The listed method merges two lists of changed regions: the list from the resyncing replica and
+// the list from the resync source.
 func (c *Core) listed(o *op, source []byte) {
 	if !o.current() {
 		return
@@ -468,8 +470,9 @@ func (c *Core) abortResync(p *peer) {
 	c.settleAll()
 }
 
-// stopResync aborts a resync because the attachment is ending. It does not abort a finished resync
-// that only has to be recorded in the catalog, so that replica may still join the in-sync set.
+// stopResync aborts a resync because the attachment is ending. It does not abort a resync that has
+// finished and is only waiting to be recorded in the catalog. The replica of such a resync may
+// still join the in-sync set.
 func (c *Core) stopResync(p *peer) {
 	if p.resyncing() || p.role == joining && !p.caughtUp {
 		c.abortResync(p)

@@ -17,19 +17,19 @@ import (
 // generation or a later one.
 type clock struct {
 	generation uint64
-	// used is true if it is worth starting a new generation, because a write was stamped with the
-	// current one or a replica joined the in-sync set.
+	// The used field is true if a new generation is worth starting. That is the case after a write
+	// was stamped with the current generation, or after a replica joined the in-sync set.
 	used bool
 	// last is when the latest roll to a new generation started.
 	last time.Duration
 	// rollingTo is the new generation that the primary is switching to, or 0 if no switch is in
-	// progress. The switch first waits for all modifying operations whose ID is at most the mark
-	// field, and then for the operation in the flush field.
+	// progress. The switch first waits for all modifying operations with IDs up to clock.mark. It
+	// then waits for the flush operation, clock.flush.
 	rollingTo uint64
 	mark      uint64
 	flush     *op
-	// reached holds the progress that each resync had made when the flush for the switch to a new
-	// generation started.
+	// The reached field holds each resync's progress at the moment when the primary started the
+	// flush that completes a switch to a new generation.
 	reached map[*peer]resyncCheckpoint
 	// equalBefore is the newest generation such that all earlier writes are identical and flushed
 	// on all replicas. recorded is the value of equalBefore in the catalog.

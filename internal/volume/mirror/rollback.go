@@ -9,10 +9,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file rolls a volume back to a snapshot when the record requests it. Each region written
-// since the snapshot is reverted as an ordinary change, which every replica executes from its own
-// layers. No client request runs until the rollback is done, so a partial rollback is never
-// visible. After a crash, the next primary starts over.
+// This file rolls a volume back to a snapshot when the volume's record requests a rollback. The
+// primary reverts each region that was written since the snapshot. A revert is an ordinary
+// modifying operation, but each replica takes the data from its own layers. No client request runs
+// until the rollback is done, so a partial rollback is never visible. After a crash, the next
+// primary starts the rollback over.
 
 // rollback is the state of a rollback in progress.
 type rollback struct {
@@ -28,7 +29,7 @@ type rollback struct {
 	flushed  bool
 }
 
-// due reports whether the record requests a rollback that is not yet recorded as done.
+// due reports whether the volume's record requests a rollback that has not been marked as done.
 func (*rollback) due(v *argonv1.Volume) bool { return v.GetRollbackTo() != 0 }
 
 // tryRollback advances a rollback that is due.

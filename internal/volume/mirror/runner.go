@@ -194,8 +194,8 @@ func (r *runner) down(link Link, session uint64) {
 	r.a.run(func(now time.Duration) []Effect { return r.a.core.PeerDown(now, r.peer, session, r.stuck) })
 }
 
-// handleDialError determines whether a failed dial indicates a newer primary or a catalog that is
-// behind.
+// handleDialError determines whether a failed dial means that the volume has a newer primary, or
+// that the catalog is older than the replica.
 func (r *runner) handleDialError(err error) {
 	a := r.a
 	var sealed *wire.SealedError

@@ -10,21 +10,22 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// This file scrubs the in-sync replicas when the volume's record asks for it, in small batches:
-// each replica sends the checksums of a few regions, which are locked against writes in the
-// meantime. If they differ, a replica whose region still matches its previously recorded checksum
-// has the good copy, and the others are repaired from it. If no replica can be shown to be good,
-// nothing is changed and the operator is notified.
+// This file scrubs the in-sync replicas when the volume's record requests a scrub. The scrub works
+// in small batches. For each batch, the primary locks a few regions against writes, and each
+// replica sends its checksums of those regions. If the checksums differ, the good copy is on a
+// replica whose data still matches its previously recorded checksum. The other replicas are
+// repaired from that copy. If no copy can be shown to be good, nothing is changed and the operator
+// is notified.
 //
-// After the volume, its snapshots are scrubbed, newest first. Only the regions that a snapshot does
-// not share with the previously compared content are checked. Snapshots are immutable, so they need
-// no locks.
+// The live volume is scrubbed first, and then its snapshots, newest first. In a snapshot, the scrub
+// skips the regions that are shared with content that it has already compared. Snapshots are
+// immutable, so they need no locks.
 
 // scrubState is the state of a running scrub.
 type scrubState struct {
 	number uint64 // number is 0 if no scrub is running.
-	// view is the snapshot being scrubbed. The after field is the next newer snapshot, which was
-	// scrubbed just before it. In both fields, nil means the live volume.
+	// The view field is the snapshot being scrubbed. The after field is the next newer snapshot,
+	// which was scrubbed immediately before. In both fields, nil means the live volume.
 	view, after *argonv1.Snapshot
 	// left lists the snapshots that remain to be scrubbed, newest first. While the live volume is
 	// being scrubbed, the list has not been built yet and the known field is false.
@@ -48,10 +49,10 @@ type scrubState struct {
 }
 
 const (
-	// scrubBatch is the number of regions with data that a scrub compares at once, and holeBatch is
-	// the same for regions that are holes. holeBatch is kept moderate because writes must wait for
-	// the regions being compared, and a hole that has been filled since it was listed takes longer
-	// to compare.
+	// scrubBatch is how many regions with data a scrub compares at once. holeBatch is how many
+	// holes it compares at once. holeBatch is moderate because client writes must wait for the
+	// regions being compared. The wait is longer if a hole has been filled with data since the
+	// scrub listed it.
 	scrubBatch, holeBatch = 4, 32
 	// scrubList is the number of regions covered by one allocation query.
 	scrubList = 1 << 12
@@ -99,8 +100,9 @@ func (c *Core) scrubSize() int64 {
 	return c.cfg.Size
 }
 
-// batch advances the cursor to the next range to compare. It returns the range's length, or 0 if
-// nothing remains, and whether the range is a hole on all members.
+// batch advances the scrub's cursor to the next range to compare. The result n is the range's
+// length, or 0 if nothing remains. The result hole is true if the range is a hole on all in-sync
+// replicas.
 func (s *scrubState) batch(grain, size int64) (n int64, hole bool) {
 	wanted := func(off int64) bool { return s.view == nil || hasBit(s.todo, off/grain) }
 	for s.cursor < size && !wanted(s.cursor) {
@@ -158,8 +160,8 @@ func (c *Core) listScrub(size int64) {
 	}))
 }
 
-// listOp returns an op that asks all members for the regions changed since a generation. Generation
-// 0 lists all allocated regions.
+// listOp returns an operation that asks all in-sync replicas for the regions changed since the
+// given generation. Generation 0 lists all allocated regions.
 func (c *Core) listOp(snapshot uint32, since uint64, off, n int64, then func(*op)) *op {
 	o := &op{
 		verb: wire.Changed, to: members, snapshot: snapshot, generation: since,
@@ -185,8 +187,8 @@ func (c *Core) scrubListed(changed, data *op) {
 	s.data, s.listedTo = append(s.data[:data.off/c.cfg.Grain/8], data.anyBits()...), data.off+data.len
 }
 
-// anyBits returns the union of the members' bitmaps. All bits are set if a member could not provide
-// one.
+// anyBits returns the union of the bitmaps that the in-sync replicas sent. All bits are set if any
+// of those replicas could not provide a bitmap.
 func (o *op) anyBits() []byte {
 	var list []byte
 	for _, bits := range o.each {
@@ -203,9 +205,9 @@ func (o *op) anyBits() []byte {
 	return list
 }
 
-// sumsOp returns an op that asks all members for the checksums of a range. Members record the
-// checksums of flushed regions only, so that data reverted by a power failure is not later reported
-// as damaged.
+// sumsOp returns an operation that asks all in-sync replicas for the checksums of a range. A
+// replica stores the checksums of flushed regions only. Otherwise, data that a power failure
+// reverted would later be reported as damaged.
 func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 	o := &op{
 		verb: wire.Sums, to: members, lock: shared, off: off, len: n, each: map[uint32][]byte{}, then: then,
@@ -223,7 +225,8 @@ func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 	return o
 }
 
-// compareSums compares the members' checksums for a batch and starts any repairs.
+// compareSums compares the in-sync replicas' checksums for a batch of regions and starts any
+// repairs.
 func (c *Core) compareSums(o *op) {
 	s := &c.scrub
 	s.busy = false
@@ -233,7 +236,8 @@ func (c *Core) compareSums(o *op) {
 	s.cursor = o.off + o.len
 	answers := map[uint32][]wire.Sum{}
 	for _, p := range c.peers {
-		// Ignore a replica that has left the set without responding, or whose snapshot is gone.
+		// Ignore a replica that has left the in-sync set without responding, or that no longer has
+		// the snapshot.
 		if list, err := wire.ParseSums(o.each[p.id]); err == nil && p.role == member && p.healthy() {
 			answers[p.id] = list
 		}
@@ -271,8 +275,9 @@ const (
 	scrubUnresolved
 )
 
-// verdict determines which replicas have the good copy of a region. Only a previously recorded
-// checksum counts as evidence. A majority does not.
+// verdict determines which replicas have the good copy of a region. A copy is good only if it
+// matches a previously recorded checksum. Agreement among a majority of the replicas is not
+// evidence.
 func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f scrubVerdict) {
 	var known, differs bool
 	var first, right [16]byte

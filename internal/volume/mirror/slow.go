@@ -13,12 +13,12 @@ import (
 // heuristic.
 
 const (
-	// A response counts as late only if it takes lateFactor times as long as the fastest member's
-	// response.
+	// A replica's response counts as late only if it takes lateFactor times as long as the response
+	// of the fastest in-sync replica.
 	lateFactor = 10
-	// busyThroughput is the write rate, in bytes per second, at or above which a late replica
-	// counts as busy rather than slow. A deep queue on a low-bandwidth link makes every response
-	// late.
+	// busyThroughput is a write rate in bytes per second. A replica that writes at least this fast
+	// counts as busy rather than slow, even if its responses are late. The exception is needed
+	// because a deep queue on a low-bandwidth link makes every response late.
 	busyThroughput = 4 << 20
 	// maxBackoffDoublings limits how often a slow replica's backoff is doubled.
 	maxBackoffDoublings = 6
@@ -34,12 +34,14 @@ type lag struct {
 	// written is the number of bytes that the replica has written during its current streak of late
 	// responses.
 	written int64
-	// strikes is how often the member has recently been dropped for being slow.
+	// The strikes field counts how often the replica has recently been dropped from the in-sync set
+	// for being slow.
 	strikes      int
 	backoffUntil time.Duration
 }
 
-// reset starts a new streak of late responses. It keeps the strike count and the backoff.
+// reset starts a new streak of late responses. It keeps the backoff, and the count of how often the
+// replica was dropped for being slow.
 func (l *lag) reset(now time.Duration) {
 	*l = lag{from: now, until: now, strikes: l.strikes, backoffUntil: l.backoffUntil}
 }
@@ -70,8 +72,8 @@ func (c *Core) recordLatency(o *op, p *peer) {
 	l.until = c.now
 }
 
-// dropSlowReplica drops a slow member from the in-sync set, if another healthy member remains. A
-// single long stall is not enough.
+// dropSlowReplica drops a slow replica from the in-sync set, if another healthy in-sync replica
+// remains. A single long stall does not make a replica count as slow.
 func (c *Core) dropSlowReplica() {
 	const leastWaits = 3
 	for _, p := range c.peers {

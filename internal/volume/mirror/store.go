@@ -25,8 +25,8 @@ type Store struct {
 	Connect func(ctx context.Context, serverID, protocol string) (net.Conn, error)
 	Catalog Catalog
 	View    View
-	// Servers returns the number of servers in the cluster, which determines the generation roll
-	// interval. If Servers is nil, the default interval is used.
+	// Servers returns the number of servers in the cluster. That number determines how often a
+	// volume starts a new generation. If Servers is nil, the default interval is used.
 	Servers func() int
 	// Group synchronizes the volumes of a machine that are snapshotted together.
 	Group Group

@@ -79,8 +79,8 @@ func (c *Core) dueSnapshot() *argonv1.Snapshot {
 	return nil
 }
 
-// setIsStable reports whether the in-sync set matches the desired set and no replica is about to
-// join it.
+// setIsStable reports whether the recorded in-sync set is the one that the primary wants, and no
+// replica is about to join the set.
 func (c *Core) setIsStable() bool {
 	return sameSet(c.desiredSet(), c.set) && !slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role == joining })
 }

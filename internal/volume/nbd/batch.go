@@ -23,9 +23,9 @@ const (
 	maxHelpers = 8
 )
 
-// worker is the state of a goroutine that executes requests: the connection's reader or one of its
-// helpers. The device may do I/O directly on that goroutine, which is said to own the worker. If a
-// disk blocks the goroutine, a new goroutine takes over the worker.
+// worker is the state of a goroutine that executes requests. That goroutine is the connection's
+// reader or a helper, and is said to own the worker. The device may do I/O directly on the owning
+// goroutine. If a disk blocks the goroutine, a new goroutine becomes the owner.
 type worker struct {
 	conn    *conn
 	owner   *readowner.Watchdog
@@ -79,7 +79,8 @@ func (c *conn) nextBatched() (proto.Request, bool) {
 }
 
 // serveBatch starts a read and the batchable reads that follow it. It reports whether the calling
-// goroutine is still the reader.
+// goroutine is still the connection's reader. Another goroutine takes over as reader if a disk
+// blocks the caller.
 func (c *conn) serveBatch(first proto.Request) (kept bool) {
 	batch := make([]*request, 0, maxBatch)
 	for h, more := first, true; more; {
@@ -98,10 +99,10 @@ func (c *conn) serveBatch(first proto.Request) (kept bool) {
 	return c.reader.finish()
 }
 
-// behind reports whether the reader goroutine has fallen behind, and should pass a batch with the
-// given number of reads to a helper goroutine. The threshold is lower while earlier reads are still
-// in flight, because reads are then evidently going to the disk. Starting a disk read takes several
-// times as long as copying cached data.
+// behind reports whether the reader goroutine has fallen behind. If so, the reader should pass the
+// batch, which has the given number of reads, to a helper goroutine. The threshold is lower while
+// earlier reads are still in flight, because that indicates that reads are going to the disk.
+// Starting a disk read takes several times as long as copying cached data.
 func (c *conn) behind(reads int) bool {
 	waiting := c.r.Buffered() / proto.RequestSize
 	c.mu.Lock()

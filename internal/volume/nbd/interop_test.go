@@ -219,7 +219,7 @@ func TestNbdsh(t *testing.T) {
 	}
 }
 
-// TestFio has fio write, trim and flush at random and verify the data.
+// TestFio runs fio to issue random writes, trims and flushes, and to verify the data.
 func TestFio(t *testing.T) {
 	if _, err := exec.LookPath("fio"); err != nil {
 		t.Skip("fio is not installed")

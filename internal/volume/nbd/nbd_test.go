@@ -389,7 +389,8 @@ func TestOutOfOrderReplies(t *testing.T) {
 	}
 }
 
-// A slow client receives every reply intact, even if its socket accepts only part of one at a time.
+// A slow client receives every reply intact, even if the client's socket accepts only part of a
+// reply at a time.
 func TestSlowClient(t *testing.T) {
 	const size, reads = 60 << 10, 50
 	d := memDevice(t)

@@ -21,7 +21,8 @@ func (c *conn) provision(r *request) error {
 		w.Data = zeros[:w.Len]
 		c.device.Submit(&w)
 		err := <-done
-		// A device that retains the buffer of zeros only reads it, so the next chunk can reuse it.
+		// The next chunk can reuse the buffer of zeros even if the device is still using it
+		// (Retained), because the device only reads the buffer.
 		r.dev.Retained = r.dev.Retained || w.Retained
 		if err != nil {
 			return err

@@ -129,13 +129,14 @@ func (r *request) suppressReply() bool {
 	return r.conn.server.opts.HangUp && errors.Is(r.err, volume.ErrClosed)
 }
 
-// directReplyLimit is the maximum number of in-flight requests at which the goroutine that
-// completes a request also writes its reply, which avoids waking the writer. Above the limit, it is
-// cheaper to let the writer batch the replies.
+// directReplyLimit decides which goroutine writes a reply. With at most this many requests in
+// flight, the goroutine that completes a request writes the reply itself. That avoids waking the
+// writer goroutine. With more requests in flight, it is cheaper to let the writer batch the
+// replies.
 const directReplyLimit = 3
 
-// maxDirectBytes is the largest payload that the goroutine that completes a request writes to the
-// socket itself, bypassing the writer goroutine.
+// maxDirectBytes is the largest payload that can bypass the writer goroutine. Up to this size, the
+// goroutine that completes a request can write the reply to the socket itself.
 const maxDirectBytes = 64 << 10
 
 // takeSmall dequeues the ready replies so that the caller can write them to the socket itself. ok

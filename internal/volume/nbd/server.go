@@ -41,7 +41,8 @@ type Options struct {
 	Listener net.Listener
 	// Device is the device to export. It may implement Extents, and must outlive the server.
 	Device volume.Device
-	// Export is the export name, of at most 4096 bytes. The empty name also selects it.
+	// Export is the export name, of at most 4096 bytes. A client that asks for the empty name also
+	// gets this export.
 	Export string
 	// HangUp closes the connection instead of returning an error when a request fails with
 	// volume.ErrClosed, so that the client can retry on its next connection.
@@ -110,10 +111,10 @@ func Listen(ctx context.Context, path string) (*net.UnixListener, error) {
 	return l.(*net.UnixListener), nil
 }
 
-// Close stops accepting requests, completes and replies to those in flight, and waits for all of
-// the server's goroutines. It waits for the device, so if the device may be stalled, abort its
-// requests first. Requests that were not accepted get no reply, and the client may retry them on
-// its next connection.
+// Close stops accepting requests. It completes the in-flight requests, sends their replies, and
+// waits for all of the server's goroutines. Close blocks until the device has completed those
+// requests. If the device may be stalled, the caller should abort the device's requests first. A
+// request that was not accepted gets no reply, and the client may retry it on its next connection.
 func (s *Server) Close() error {
 	s.cancelStop()
 	s.stop()
@@ -194,10 +195,11 @@ func (s *Server) remove(c *conn) {
 	delete(s.conns, c.id)
 }
 
-// awaitStaleConns waits until all requests have completed on the connections that are older than c
-// and whose clients have disconnected. The client of c may be the replacement of a killed client,
-// or the same client reconnecting. In both cases, writes left on an old connection must not
-// overwrite the writes made through c. awaitStaleConns reports whether the server is still running.
+// awaitStaleConns waits until the stale connections have no requests left. A connection is stale if
+// it is older than c and its client has disconnected. The wait is needed because the client of c
+// may have reconnected, or may replace a client that was killed. Writes left on the old connection
+// must not overwrite the writes made through c. awaitStaleConns reports whether the server is still
+// running.
 func (s *Server) awaitStaleConns(c *conn) bool {
 	for _, gone := range s.disconnectedBefore(c.id) {
 		select {

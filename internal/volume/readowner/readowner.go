@@ -32,7 +32,8 @@ type Watchdog struct {
 // goroutine that reads the connection has blocked for too long and must be replaced.
 func New(lost func()) *Watchdog {
 	t := &Watchdog{lost: lost}
-	// The callback uses t.timer, so it must not fire before the assignment.
+	// The timer's callback uses t.timer, so the timer must not fire before this assignment has
+	// completed.
 	t.timer = time.AfterFunc(math.MaxInt64, t.check)
 	return t
 }

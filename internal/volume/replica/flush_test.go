@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
-// gatedFS is a file system that counts the syncs of data files and can block one. After the hold
-// field is set, the next sync sends nil on the gate channel, waits to receive an error from that
-// channel, and returns the error.
+// gatedFS is a file system that counts the syncs of data files and can block a sync. Once
+// gatedFS.hold is set, the next sync sends nil on the channel gatedFS.gate. The sync then waits to
+// receive an error from that channel, and returns the error.
 type gatedFS struct {
 	layer.FS
 	syncs atomic.Int32
@@ -58,8 +58,8 @@ func waitingToSync() (n int) {
 	return n
 }
 
-// Flushes that arrive during a sync share the next one, because the current sync may have missed
-// their writes. If the current sync fails, they all fail.
+// Flushes that arrive while a sync is running all wait for the next sync, because the running sync
+// may have missed their writes. If the running sync fails, all of those flushes fail.
 func TestFlushesShareASync(t *testing.T) {
 	const late = 8
 	for outcome, want := range map[error]int32{nil: 2, syscall.EIO: 1} {

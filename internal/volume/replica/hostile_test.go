@@ -83,7 +83,8 @@ func (h primary) send(head wire.Header) {
 	}
 }
 
-// The size of a revert is limited, because the replica reads the whole range into memory.
+// The size of a Revert request, which restores a range from a snapshot, is limited because the
+// replica reads the whole range into memory.
 func TestOversizedRevertEndsTheConnection(t *testing.T) {
 	h := newDisk(t).connect(nil)
 	h.send(wire.Header{Verb: wire.Revert, Snapshot: 1, Len: volume.MaxRequest + region})

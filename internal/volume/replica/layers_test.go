@@ -393,9 +393,9 @@ func TestSums(t *testing.T) {
 	}
 }
 
-// If a resync erased a replica but the catalog never recorded that, the next primary asks for an
-// incremental resync from the old base generation. The replica must then report again that it was
-// erased, so that all data is copied.
+// Suppose that a resync erased a replica, but the catalog never recorded the erasure. The next
+// primary then asks for an incremental resync from the old starting generation. The replica must
+// report again that it was erased, so that all data is copied.
 func TestEmptiedReplicaRejectsOldResyncBase(t *testing.T) {
 	d := newDisk(t)
 	s := d.openSession("v", 1)

@@ -164,8 +164,8 @@ func (s *Store) usedAsBase(volumeID string, id uint32) bool {
 // RemoveImage calls the remove callback to delete an image, or returns ErrInUse if a local replica
 // reads from the image. No replica can be created from the image during the call.
 func (s *Store) RemoveImage(id string, remove func() error) error {
-	// Do not wait for the lock: its holder may be blocked on a hung disk, and the caller holds the
-	// locks of other disks.
+	// Do not wait for this store's lock. The goroutine that holds it may be blocked on a hung disk,
+	// and the caller already holds the locks of other disks.
 	if !s.baseMu.TryLock() {
 		return fmt.Errorf("image %s: a replica is being created or deleted: %w", id, ErrInUse)
 	}

@@ -22,8 +22,8 @@ type Replica struct {
 	// promises decides which servers may seal the replica now.
 	promises *promises
 
-	// maintenance is a lock that serializes multi-step changes to the layers, except for taking a
-	// snapshot. It must be acquired before the ops lock.
+	// The maintenance mutex serializes multi-step changes to the replica's layers. Taking a
+	// snapshot does not use this mutex. It must be locked before Replica.ops.
 	maintenance sync.Mutex
 	closed      bool // guarded by maintenance
 	// ops is read-locked by each operation and write-locked by Seal, so that a new session never
@@ -32,14 +32,16 @@ type Replica struct {
 	current *Session
 	sealed  uint64
 
-	// syncing serializes syncs. A goroutine locks it before checking r.failed, and unlocks it only
-	// after storing the result of its sync in r.failed. syncs counts the syncs that have started.
+	// The syncing mutex serializes syncs of the replica's files. A goroutine locks the mutex before
+	// it checks r.failed, and unlocks the mutex only after it has stored its sync result in
+	// r.failed. The syncs field counts the syncs that have started.
 	syncing sync.Mutex
 	syncs   atomic.Uint64
 	failure sync.Mutex // held until a failure is persisted
 	failed  atomic.Bool
-	// unreadable is set after a read error. The rest of the data is unaffected, but the replica
-	// needs a full resync, because an incremental one would leave the bad sectors in place.
+	// The unreadable field is set after a read error. The rest of the replica's data is unaffected.
+	// The replica still needs a full resync, because an incremental resync would leave the bad
+	// sectors in place.
 	unreadable atomic.Bool
 	// spaceBudget is the number of bytes that may be written before free space is checked again.
 	spaceBudget atomic.Int64
@@ -65,9 +67,9 @@ func (r *Replica) health(onDisk wire.Health) wire.Health {
 	return onDisk
 }
 
-// awaitFailure reports whether the disk has failed. If so, it first waits until the replica has
-// tried to record the failure on disk, because any failure that one primary sees must also be seen
-// by the next (rule I8).
+// awaitFailure reports whether the replica's disk has failed. Before it returns true, it waits
+// until the replica has tried to record the failure on disk. The wait is needed because a failure
+// that one primary sees must also be visible to the next primary (rule I8).
 func (r *Replica) awaitFailure() (failed bool) {
 	if !r.failed.Load() {
 		return false
@@ -127,8 +129,8 @@ func (r *Replica) close() error {
 	return r.files.Close()
 }
 
-// failOn marks the replica as failed if err is not nil, and persists that if the disk still accepts
-// writes (I8).
+// failOn marks the replica as failed if err is not nil. It also records the failure on disk, if the
+// disk still accepts writes (rule I8).
 func (r *Replica) failOn(err error) error {
 	if err == nil || r.opts.Hooks.IgnoreFailure {
 		return nil
@@ -158,8 +160,9 @@ func (r *Replica) reportDiskError(err error) {
 // concurrent use on ranges that do not overlap.
 type Session struct {
 	r *Replica
-	// number identifies the session so that more connections can join it. It is random and nonzero,
-	// so that it cannot be mistaken for the number of a session in another process (rule I7).
+	// The number field identifies the session, so that additional connections can join the session.
+	// The value is nonzero. It is random, so that it cannot be mistaken for the number of a session
+	// in another process (rule I7).
 	number uint64
 }
 
@@ -339,9 +342,9 @@ func (r *Replica) writeThin(p []byte, off int64, generation uint64, fua bool) er
 	})
 }
 
-// change validates a range and calls op to modify it. op must stamp the range with the generation
-// before it writes the data. With that order, a power loss can leave an unmodified region marked as
-// modified, but never a modified region marked as unmodified.
+// The change method validates a range and calls op to modify the range. The op callback must stamp
+// the range with the generation before it writes the data. This order is safe across a power loss.
+// An unmodified region may end up marked as modified, but a modified region is always marked.
 func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(generation uint64) error) error {
 	if err := r.check(off, n); err != nil {
 		return err
@@ -379,10 +382,10 @@ func (r *Replica) classifyError(what string, err error) error {
 	return r.failOn(err)
 }
 
-// Changed fills the bitmap bits with one bit for each chunk of the range, where grain is the chunk
-// size. A bit is set if its chunk may have been written in the given generation (since) or a later
-// one. If that generation is 0, a bit is set if its chunk may hold nonzero data. off, n and grain
-// are in bytes.
+// Changed reports which chunks of a range have changed. It stores one bit per chunk in the "bits"
+// argument, and each chunk is "grain" bytes long. A bit is set if its chunk may have been written
+// in generation "since" or later. If "since" is 0, a bit is set if its chunk may hold nonzero data.
+// off and n are in bytes.
 func (s *Session) Changed(since uint64, off, n, grain int64, bits []byte) error {
 	return s.do(func(r *Replica) error {
 		if err := r.checkBits(off, n, grain, bits); err != nil {
@@ -476,9 +479,10 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 		}
 		err = r.files.Reset(func(sb *layer.Superblock) {
 			begin(sb)
-			// Stamp the erased replica with a generation later than the resync's base generation.
-			// If this primary fails before it records that the replica was erased, the next primary
-			// resyncs from the same base generation, and must still see every region as changed.
+			// Stamp the erased replica with a generation later than the one from which the resync
+			// copies changes (base). This primary may fail before it records that the replica was
+			// erased. The next primary would then resync from the same base generation, and must
+			// still see every region as changed.
 			sb.Generation = max(generation, base+1)
 			sb.Size = max(sb.Size, uint64(size))
 		})

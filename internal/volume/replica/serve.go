@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	// window is the number of unanswered requests at which the replica stops reading from a
-	// connection. A primary never has this many in flight, so its pings are still read when the
-	// disk is slow.
+	// The window constant limits the unanswered requests on one connection. At this limit, the
+	// replica stops reading from the connection. A primary never has this many requests in flight,
+	// so the replica still reads the primary's pings when the disk is slow.
 	window = 1024
 	// helloTimeout bounds the time that a new connection has to send its greeting.
 	helloTimeout = 10 * time.Second
@@ -77,10 +77,10 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 }
 
 // serverConn is the replica's side of a connection. Only one worker goroutine at a time, the read
-// owner, reads from the connection. It executes requests itself if they are unlikely to wait for
-// the disk. Before it executes any other request, it lets the next worker take over reading. A
-// request thus goes from the network to the disk and back without waiting for another goroutine
-// (Schmidt et al. 2000, Leader/Followers).
+// owner, reads from the connection. The read owner executes a request directly if the request is
+// unlikely to wait for the disk. For any other request, it first lets the next worker take over
+// reading, and then executes the request. A request thus goes from the network to the disk and back
+// without waiting for another goroutine (Schmidt et al. 2000, Leader/Followers).
 type serverConn struct {
 	nc          net.Conn
 	session     *Session
@@ -96,9 +96,9 @@ type serverConn struct {
 	err     error // error that stopped reading
 	head    [wire.HeaderSize]byte
 
-	// depth is the maximum number of workers that execute requests at the same time. Concurrent
-	// requests spend less total time waiting for the disk, because they are in the disk's queue
-	// together, or because a single sync persists the metadata for all of their writes.
+	// The depth field is the maximum number of workers that execute requests at the same time.
+	// Concurrency reduces the total wait for the disk in two ways. The requests are in the disk's
+	// queue together, and a single sync can persist the metadata of several writes.
 	depth   int
 	workers sync.WaitGroup
 
@@ -306,9 +306,10 @@ func (c *serverConn) finish() (*job, bool) {
 	return j, true
 }
 
-// read makes this worker the connection's only reader, and serves requests until it reads one that
-// may have to wait for the disk. It returns that request, and the second result reports whether
-// this worker should execute it. read returns nil when the connection has ended.
+// The read method makes this worker the connection's only reader. It serves requests until it reads
+// a request that may have to wait for the disk, and returns that request. The second result reports
+// whether this worker should execute the request. The returned request is nil when the connection
+// has ended.
 func (c *serverConn) read() (j *job, mine bool) {
 	c.reading.Lock()
 	j = &job{}
@@ -386,8 +387,9 @@ func (c *serverConn) revokeReadOwnership() {
 	c.flush()
 }
 
-// deadline returns a new write deadline and reports whether the old one is due for renewal. Callers
-// renew it only then, because setting a deadline costs more than reading the clock.
+// The deadline function returns a new write deadline and reports whether the old deadline is due
+// for renewal. Callers set the new deadline only when it is due, because setting a deadline costs
+// more than reading the clock.
 func deadline(old time.Time) (by time.Time, due bool) {
 	now := time.Now()
 	return now.Add(2 * writeTimeout), old.Sub(now) < writeTimeout

@@ -11,7 +11,7 @@ import (
 
 // PrepareSnapshot durably creates the files that the next call to Snapshot needs, so that Snapshot
 // takes no longer than one small write. It returns volume.ErrNoSpace if the replica already has the
-// maximum number of layers. This lets the caller detect the limit before it pauses any I/O.
+// maximum number of layers. The caller can thus detect the layer limit before it pauses any I/O.
 func (s *Session) PrepareSnapshot() error {
 	return s.do(func(r *Replica) error {
 		err := r.files.Prepare()
@@ -22,11 +22,12 @@ func (s *Session) PrepareSnapshot() error {
 	})
 }
 
-// Snapshot saves the current content as a snapshot with the given ID and generation. If a snapshot
-// with that ID exists and nothing was written since, Snapshot does nothing. If data was written
-// since, the new snapshot replaces the old one, unless the old one is the base of a clone, in which
-// case Snapshot returns ErrInUse. Unflushed writes are not durable in the snapshot until the next
-// Flush.
+// Snapshot saves the current content as a snapshot with the given ID and generation. Unflushed
+// writes are not durable in the snapshot until the next Flush.
+//
+// A snapshot with that ID may already exist. If nothing was written after it was taken, Snapshot
+// does nothing. Otherwise the new snapshot replaces the existing one. If the snapshot to be
+// replaced is the base of a clone, Snapshot returns ErrInUse instead.
 func (s *Session) Snapshot(id uint32, generation uint64) error {
 	return s.doExclusive(func(r *Replica) error {
 		exists := slices.ContainsFunc(r.Snapshots(), func(s SnapshotInfo) bool { return s.ID == id })
@@ -107,8 +108,8 @@ func (s *Session) Resize(size int64) error {
 	})
 }
 
-// openSnapshot opens a snapshot for a replica that is based on it. A later disk failure does not
-// affect data that was flushed with the snapshot.
+// openSnapshot opens one of r's snapshots so that a clone's replica can use it as its base. A disk
+// failure after the snapshot was taken does not affect the data that was flushed with the snapshot.
 func (r *Replica) openSnapshot(id uint32) (*layer.View, error) {
 	if r.files.Lost() {
 		return nil, fmt.Errorf("snapshot %d: %w", id, ErrFailed)

@@ -114,8 +114,8 @@ func TestRetakenSnapshotSums(t *testing.T) {
 	}
 }
 
-// If a clone's snapshot reads damaged data from the clone's base, the repair must be made on the
-// base's own volume. Repairing the clone must not modify the base.
+// A snapshot of a clone may read damaged data from the clone's base. That damage must be repaired
+// through the volume that owns the base. Repairing the clone must not modify the base.
 func TestRepairLeavesTheBaseAlone(t *testing.T) {
 	d := newDisk(t)
 	parent := d.openSession("v", 1)

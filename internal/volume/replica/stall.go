@@ -19,9 +19,9 @@ func (o *stallTracker) begin() (bucket uint32) {
 
 func (o *stallTracker) end(bucket uint32) { o.buckets[bucket].Add(-1) }
 
-// stalled reports whether any request that started before the previous call to stalled is still
-// unanswered. Once all such requests are answered, it starts tracking the requests that have
-// started since.
+// The stalled method reports whether a request that started before the method's previous call is
+// still unanswered. Once all of those requests are answered, the tracker moves on to the newer
+// requests.
 func (o *stallTracker) stalled() bool {
 	now := o.current.Load()
 	if o.buckets[1-now].Load() > 0 {

@@ -38,8 +38,8 @@ type Options struct {
 	// field, if not empty, names a subdirectory of Dir that does not belong to the store.
 	Dir, Other string
 	ClusterID  string
-	// BootID identifies the kernel's boot. While it is unchanged, no write that was handed to the
-	// kernel has been lost, even if this process crashed.
+	// BootID identifies the current boot of the kernel. As long as the ID is unchanged, no write
+	// that was handed to the kernel has been lost, even if this process crashed.
 	BootID string
 	// ReserveBytes is the amount of disk space to leave free.
 	ReserveBytes uint64
@@ -48,9 +48,9 @@ type Options struct {
 	// Images returns the path of a base image's file.
 	Images func(id string) (path string)
 	Log    *slog.Logger
-	// InitialIncarnation returns the first incarnation of a new replica. It must be unique, or a
-	// reinserted old disk could pass for the replica that replaced it. If it is nil, all replicas
-	// start at 1, which does not distinguish them.
+	// InitialIncarnation returns the first incarnation of a new replica. The value must be unique.
+	// Otherwise, a replica on a reinserted old disk could be mistaken for the replica that replaced
+	// it. If the function is nil, all replicas start at incarnation 1 and cannot be told apart.
 	InitialIncarnation func() uint64
 	// Failed is called when the disk returns an I/O error. It may be nil.
 	Failed func()
@@ -208,12 +208,12 @@ type CreateSpec struct {
 	VolumeID  string
 	ReplicaID uint32
 	Size      int64
-	// Disk names the store in which Disks creates the replica.
+	// Disk is the name of the disk on which Disks.Create creates the replica.
 	Disk string
 	// Base is the replica's initial content. The zero value means all zeros.
 	Base layer.BaseRef
-	// Behind means that the new replica shares no data with the existing ones and needs a full
-	// resync. That is the case if the volume has been attached before.
+	// Behind means that the new replica shares no data with the volume's existing replicas and
+	// needs a full resync. That is the case if the volume has been attached before.
 	Behind bool
 }
 

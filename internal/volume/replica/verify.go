@@ -8,11 +8,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Sums stores in the out slice the checksums of the regions in a range. The range must consist of
-// whole regions, except that the volume's last region may be short. If a region has no valid
-// checksum on disk and was last written before the given generation, Sums also saves its checksum
-// on disk. All writes of earlier generations must be durable, and the range must not be written
-// concurrently.
+// Sums computes the checksum of each region in a range and stores the checksums in the "out" slice.
+// The range must consist of whole regions, except that the volume's last region may be short.
+//
+// Sums also saves a region's checksum on disk if the region has no valid saved checksum and was
+// last written before the given generation. All writes of earlier generations must be durable, and
+// the range must not be written concurrently.
 func (s *Session) Sums(off, n int64, generation uint64, out []wire.Sum) error {
 	return s.do(func(r *Replica) error {
 		first, regions, err := r.regions(off, n, r.files.Size())
@@ -93,8 +94,8 @@ func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
 // p. It returns volume.ErrDamaged if the damage is in the volume's base or if p cannot be verified.
 //
 // If the volume has a clone on this server, p must match the checksums that this replica has
-// recorded. Otherwise a repair could alter the data of another workload, because any snapshot may
-// share blocks with the clone's base.
+// recorded. The check is needed because any snapshot may share blocks with the clone's base, so an
+// unverified repair could alter another workload's data.
 func (s *Session) Repair(id uint32, p []byte, off int64) error {
 	r := s.r
 	r.maintenance.Lock()
@@ -115,8 +116,8 @@ func (s *Session) Repair(id uint32, p []byte, off int64) error {
 }
 
 // snapshotRegions returns the regions of a snapshot that a range covers. The range may end at the
-// size that the catalog records for the snapshot. That size is smaller than the snapshot's size on
-// this replica if the replica had already started to grow when the snapshot was taken.
+// snapshot size that the catalog records, even if this replica's copy of the snapshot is larger.
+// The copy is larger if the replica had already started to grow when the snapshot was taken.
 func (r *Replica) snapshotRegions(id uint32, off, n int64) (v *layer.View, first, count int, err error) {
 	if v, err = r.files.LastView(id); err == nil {
 		first, count, err = r.regions(off, n, off+n)

@@ -57,7 +57,8 @@ func (d *Device) Submit(r *volume.Request) {
 	}
 }
 
-// Extents forwards to the real device once there is one.
+// Extents forwards the call to the attached volume's device, once Activate has provided that
+// device.
 func (d *Device) Extents(off, n int64, found func(n int64, hole, zero bool) (more bool)) error {
 	if to, ok := d.target().(extents); ok {
 		return to.Extents(off, n, found)
@@ -81,8 +82,8 @@ func (d *Device) Activate(to volume.Device) {
 	d.to = to
 	waiting := d.waiting
 	d.waiting = nil
-	// Submit from a goroutine, because Submit may block if the real device is not serving yet and
-	// cannot queue this many requests.
+	// Submit the queued requests from a goroutine, because Submit may block. It blocks if the
+	// volume's device is not serving yet and cannot queue this many requests.
 	d.wg.Go(func() {
 		for _, r := range waiting {
 			to.Submit(r)

@@ -90,10 +90,10 @@ func (s *Writer) Close() error {
 // Snapshot is the source of a stream; see replica.View.
 type Snapshot interface {
 	ReadAt(p []byte, off int64) error
-	// Changed fills the bitmap bits with one bit for each chunk of the range, where grain is the
-	// chunk size in bytes. A bit is set if its chunk may have been written in the given generation
-	// (since) or a later one. If that generation is 0, a bit is set if its chunk may hold nonzero
-	// data.
+	// Changed reports which chunks of a range have changed. It stores one bit per chunk in the
+	// "bits" argument, and each chunk is "grain" bytes long. A bit is set if its chunk may have
+	// been written in generation "since" or later. If "since" is 0, a bit is set if its chunk may
+	// hold nonzero data.
 	Changed(since uint64, off, n, grain int64, bits []byte) error
 }
 
@@ -110,9 +110,9 @@ type Sink interface {
 	Zeros(off, n int64) error
 }
 
-// Walk sends parts of a snapshot to a Sink: those that were written in the given generation (since)
-// or a later one, or all data if that generation is 0. It calls the progress callback with the
-// offset reached.
+// Walk sends a snapshot's data to a Sink. It sends the parts that were written in generation
+// "since" or later. If "since" is 0, it sends all data. Walk calls the progress callback with the
+// offset that it has reached.
 func Walk(ctx context.Context, s Snapshot, size int64, since uint64, to Sink, progress func(done int64)) error {
 	buf := make([]byte, MaxData)
 	for at := int64(0); at < size; at += window {

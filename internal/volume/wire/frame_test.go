@@ -131,7 +131,8 @@ func FuzzParseSums(f *testing.F) {
 	})
 }
 
-// A partial grain gets its own checksum.
+// A range gets one checksum per Grain bytes. A shorter piece at the end of the range gets its own
+// checksum.
 func TestSumBytes(t *testing.T) {
 	for n, want := range map[int64]int64{0: 0, 1: SumSize, Grain: SumSize, Grain + 1: 2 * SumSize} {
 		if got := SumBytes(n); got != want {

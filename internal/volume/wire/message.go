@@ -45,10 +45,10 @@ const (
 	Snapshot
 	// Resize grows the replica to Len.
 	Resize
-	// BeginSync starts a resync: it marks the replica as untrusted and grows it to Message.Len
-	// bytes. Message.Base is the oldest generation whose writes can differ from the primary's data.
-	// The replica erases its data if it cannot identify those writes, or if the message gives no
-	// base generation.
+	// BeginSync starts a resync. It marks the replica as untrusted and grows the replica to
+	// Message.Len bytes. Message.Base is the oldest generation in which the replica's writes can
+	// differ from the primary's data. The replica erases its data if it cannot identify the regions
+	// written since that generation, or if the message gives no base generation.
 	BeginSync
 	// EndSync flushes the replica and marks it Good.
 	EndSync
@@ -181,8 +181,9 @@ func StatusOf(err error) Status {
 const maxErrorText = 1024
 
 // Err returns the error for a response whose status is not OK. The payload is the error text, which
-// the primary stores in the volume's record. Err truncates the text and makes it valid UTF-8,
-// because a record that cannot be stored would stall all writes.
+// the primary stores in the volume's catalog record. Err truncates the text and makes it valid
+// UTF-8. Otherwise the catalog might be unable to store the record, which would stall all writes to
+// the volume.
 func (h Header) Err(payload []byte) error {
 	text := strings.ToValidUTF8(string(payload[:min(len(payload), maxErrorText)]), "?")
 	switch meaning := statusErrors[h.Status]; {

@@ -15,8 +15,8 @@ const (
 // SumSize is the encoded size of a Sum in bytes.
 const SumSize = 17
 
-// Sum is the checksum of one grain's content: the first 16 bytes of its
-// SHA-256.
+// Sum is the checksum of one region of Grain bytes. The checksum is the first 16 bytes of the
+// region's SHA-256 hash.
 type Sum struct {
 	State uint8
 	Sum   [16]byte

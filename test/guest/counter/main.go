@@ -69,8 +69,8 @@ func run(device string) error {
 	}
 }
 
-// load returns the number in a slot, or 0 if the slot is empty or torn. A slot
-// holds its number twice to make that detectable.
+// load returns the counter value in a slot, or 0 if the slot is empty or was only partly written. A
+// slot stores its value twice, so that a partial write can be detected.
 func load(disk *os.File, slot int64) int64 {
 	sector := make([]byte, slotSize)
 	if _, err := disk.ReadAt(sector, slot*slotStride); err != nil {

@@ -58,8 +58,8 @@ type ResourceServiceClient interface {
 	// Creates and updates resources in dependency order. It stops at the first error, does not
 	// roll back, never removes a resource, and does not wait for workloads to start.
 	Apply(context.Context, *connect.Request[v1.ApplyRequest]) (*connect.ServerStreamForClient[v1.ApplyResponse], error)
-	// Removes one resource. The resource must be one that PlanApply, given the same files and
-	// selector, lists for removal.
+	// Removes one resource. The removal is allowed only if PlanApply would list it for the same files
+	// and selector.
 	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
 	// Exports resources as documents that Apply accepts unchanged.
 	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)
@@ -153,8 +153,8 @@ type ResourceServiceHandler interface {
 	// Creates and updates resources in dependency order. It stops at the first error, does not
 	// roll back, never removes a resource, and does not wait for workloads to start.
 	Apply(context.Context, *connect.Request[v1.ApplyRequest], *connect.ServerStream[v1.ApplyResponse]) error
-	// Removes one resource. The resource must be one that PlanApply, given the same files and
-	// selector, lists for removal.
+	// Removes one resource. The removal is allowed only if PlanApply would list it for the same files
+	// and selector.
 	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
 	// Exports resources as documents that Apply accepts unchanged.
 	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)

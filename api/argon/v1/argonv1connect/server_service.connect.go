@@ -78,8 +78,9 @@ const (
 type ServerServiceClient interface {
 	ListServers(context.Context, *connect.Request[v1.ListServersRequest]) (*connect.Response[v1.ListServersResponse], error)
 	GetServer(context.Context, *connect.Request[v1.GetServerRequest]) (*connect.Response[v1.GetServerResponse], error)
-	// Removes a server. It fails while the server runs machines or holds the only in-sync replica of a
-	// volume, unless force is set and the server's lease has expired.
+	// Removes a server. The call fails while the server runs machines or holds the only in-sync
+	// replica of a volume. The force field overrides these checks, but only after the server's lease
+	// has expired.
 	RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error)
 	// Records the caller's assurance that a server without a lease is powered off, which releases its
 	// workloads for failover. If the server is still running, they may then run twice.
@@ -93,8 +94,8 @@ type ServerServiceClient interface {
 	SetServer(context.Context, *connect.Request[v1.SetServerRequest]) (*connect.Response[v1.SetServerResponse], error)
 	// Sets a server's roles. It returns once the change is recorded.
 	SetServerRoles(context.Context, *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error)
-	// Reconnects this server with cluster members whose addresses have changed, in both directions. It
-	// works without a quorum.
+	// Restores contact in both directions between this server and other servers of the cluster whose
+	// addresses have changed. It works without a quorum.
 	DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error)
 	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
 	// endpoints of other servers. It is for servers only and works without a quorum.
@@ -318,8 +319,9 @@ func (c *serverServiceClient) SetDisk(ctx context.Context, req *connect.Request[
 type ServerServiceHandler interface {
 	ListServers(context.Context, *connect.Request[v1.ListServersRequest]) (*connect.Response[v1.ListServersResponse], error)
 	GetServer(context.Context, *connect.Request[v1.GetServerRequest]) (*connect.Response[v1.GetServerResponse], error)
-	// Removes a server. It fails while the server runs machines or holds the only in-sync replica of a
-	// volume, unless force is set and the server's lease has expired.
+	// Removes a server. The call fails while the server runs machines or holds the only in-sync
+	// replica of a volume. The force field overrides these checks, but only after the server's lease
+	// has expired.
 	RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error)
 	// Records the caller's assurance that a server without a lease is powered off, which releases its
 	// workloads for failover. If the server is still running, they may then run twice.
@@ -333,8 +335,8 @@ type ServerServiceHandler interface {
 	SetServer(context.Context, *connect.Request[v1.SetServerRequest]) (*connect.Response[v1.SetServerResponse], error)
 	// Sets a server's roles. It returns once the change is recorded.
 	SetServerRoles(context.Context, *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error)
-	// Reconnects this server with cluster members whose addresses have changed, in both directions. It
-	// works without a quorum.
+	// Restores contact in both directions between this server and other servers of the cluster whose
+	// addresses have changed. It works without a quorum.
 	DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error)
 	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
 	// endpoints of other servers. It is for servers only and works without a quorum.

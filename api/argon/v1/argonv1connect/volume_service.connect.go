@@ -92,9 +92,9 @@ type VolumeServiceClient interface {
 	ConnectVolume(context.Context, *connect.Request[v1.ConnectVolumeRequest]) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error)
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
 	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
-	// Grows a volume, and returns once the workload that uses the volume sees the new size. It
-	// returns an error if the volume has grown but the container's file system or the machine's disk
-	// could not be grown to match.
+	// Grows a volume, and returns once the workload that uses the volume sees the new size. The call
+	// can fail after the volume itself has grown. This happens if the container's file system or the
+	// machine's disk cannot be grown to match.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
 	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
 	// background, also while the volume is in use.
@@ -314,9 +314,9 @@ type VolumeServiceHandler interface {
 	ConnectVolume(context.Context, *connect.Request[v1.ConnectVolumeRequest], *connect.ServerStream[v1.ConnectVolumeResponse]) error
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
 	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
-	// Grows a volume, and returns once the workload that uses the volume sees the new size. It
-	// returns an error if the volume has grown but the container's file system or the machine's disk
-	// could not be grown to match.
+	// Grows a volume, and returns once the workload that uses the volume sees the new size. The call
+	// can fail after the volume itself has grown. This happens if the container's file system or the
+	// machine's disk cannot be grown to match.
 	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
 	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
 	// background, also while the volume is in use.

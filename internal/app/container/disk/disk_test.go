@@ -33,7 +33,8 @@ import (
 // TestMain also acts as the FUSE server process.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 4 && os.Args[1] == "serve" {
-		// Otherwise a killed test would leave behind a file system that hangs forever.
+		// Have the kernel kill this process when its parent dies. Otherwise a killed test would
+		// leave behind a file system that hangs forever.
 		if err := unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
@@ -421,7 +422,7 @@ func TestGrowsInUse(t *testing.T) {
 	}
 }
 
-// A failure of the file system's resize tool is a failure of Grow.
+// Grow returns an error if the file system's resize tool fails.
 func TestGrowReportsFailure(t *testing.T) {
 	v := newVolume(t)
 	d, err := disk.Mount(v.options(t))

@@ -8,8 +8,9 @@ import (
 	"os/exec"
 )
 
-// ext4Options are mount options that override those defaults in the superblock that affect the host
-// or durability. Without them, a superblock could select errors=panic, for example.
+// ext4Options are the options with which ext4 is mounted. An ext4 superblock can store default
+// options, such as errors=panic. These options override every such default that affects the host or
+// durability.
 const ext4Options = "errors=remount-ro,barrier,block_validity,discard"
 
 // ext4Superblock is an ext4 superblock. See https://docs.kernel.org/filesystems/ext4/super.html.
@@ -41,8 +42,8 @@ func (d *Disk) readExt4Superblock() (ext4Superblock, error) {
 }
 
 // checkExt4 repairs the file system after a crash, and removes the mount options that are stored in
-// its superblock. They must be removed because some, such as journal_path, cannot be overridden at
-// mount time.
+// its superblock. The removal is needed because some stored options, such as journal_path, cannot
+// be overridden at mount time.
 func (d *Disk) checkExt4() error {
 	if _, err := d.readExt4Superblock(); err != nil {
 		return err

@@ -80,10 +80,10 @@ func (d *Disk) grow() error {
 	return run(d.kind.grow(d.device, d.opts.At))
 }
 
-// formatMarker is written to a device while it is being formatted, so that a format interrupted by
-// a crash is not mistaken for data. mkfs may write anywhere in the range that it is given, so the
-// marker is in the device's last bytes, which are outside that range. The file system covers those
-// bytes only if it is grown later.
+// formatMarker is written to a device while the device is being formatted. If a crash interrupts
+// the format, the marker shows that the device holds no user data. mkfs may write anywhere in the
+// range that it is given, so the marker is kept outside that range, in the device's last bytes. The
+// file system covers those bytes only if it is grown later.
 const formatMarker = "argon: a file system is being made here"
 
 const (

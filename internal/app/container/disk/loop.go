@@ -26,7 +26,8 @@ const (
 // loopFrontend is a loop device.
 type loopFrontend struct {
 	opts Options
-	// held keeps the device from being autocleared before it is mounted.
+	// The "held" file keeps the loop device open, so that the kernel does not autoclear the device
+	// before it is mounted.
 	held   *os.File
 	server *exec.Cmd
 	// ended is closed when the FUSE server has exited.

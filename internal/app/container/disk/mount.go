@@ -20,11 +20,12 @@ type Options struct {
 	// Source is a volume's NBD socket, or a block device.
 	Source string
 	// Serve is the command line of a process that calls this package's Serve function. Mount
-	// appends that function's arguments to it. The field is required if Source is a socket and the
-	// kernel has no NBD support.
+	// appends the arguments for that function to the command line. This field is required if Source
+	// is a socket and the kernel has no NBD support.
 	Serve []string
-	// IOGroup is the cgroup in which Serve runs. If it is nil, Serve runs in the caller's cgroup,
-	// which must then not share a memory limit with the processes that write to the volume.
+	// IOGroup is the cgroup for the FUSE server process (see the Serve field). If it is nil, that
+	// process runs in the caller's cgroup. In that case, the caller's cgroup must not share a
+	// memory limit with the processes that write to the volume.
 	IOGroup *cgroup.IOGroup
 	// Devices allocates kernel NBD devices. It is nil if the kernel has no NBD support. Whoever
 	// kills this process must call nbddevice.Release.

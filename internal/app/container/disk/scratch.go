@@ -8,10 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MountScratch mounts a new, empty file system of the given size in bytes on the mount point named
-// by its second argument. The file system is backed by a sparse, unlinked file in dir. It therefore
-// uses only the space that is written, and the kernel frees that space when the last mount is gone.
-// The content does not survive a crash.
+// MountScratch mounts a new, empty file system of the given size in bytes. The "at" argument is the
+// mount point. The file system is backed by a sparse, unlinked file in dir. It therefore uses only
+// the space that is written, and the kernel frees that space when the last mount is gone. The
+// content does not survive a crash.
 func MountScratch(dir, at string, size int64) error {
 	f, err := os.CreateTemp(dir, "scratch-")
 	if err != nil {

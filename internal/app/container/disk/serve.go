@@ -14,10 +14,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
-// Serve serves a volume as a FUSE file until ctx is done. Mount runs it in a separate process,
-// which must hold no reference to the file systems that it backs: otherwise killing the process
-// would trigger an unmount that waits for the process's own replies. Serve therefore first detaches
-// all mounts under the directory below.
+// Serve serves a volume as a FUSE file until ctx is done.
+//
+// Mount runs Serve in a separate process. That process must hold no reference to a file system that
+// is stored on the volume. Otherwise, killing the process would trigger an unmount, and the unmount
+// would wait for replies from the killed process. Serve therefore first detaches all mounts under
+// the directory that the "below" argument names.
 func Serve(ctx context.Context, socket, below string, log *slog.Logger) error {
 	if err := unix.Unmount(below, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("detach mounts under %s: %w", below, err)
@@ -56,8 +58,8 @@ const (
 // maxRequests limits the number of requests in flight.
 const maxRequests = 64
 
-// file is a FUSE file system whose root is its only file. Its methods are named after the kernel's
-// requests.
+// file is a FUSE file system that consists of a single file, mounted as its root. Its methods are
+// named after the kernel's FUSE requests.
 type file struct {
 	fuse.RawFileSystem
 	ctx    context.Context

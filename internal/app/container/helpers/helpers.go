@@ -37,7 +37,8 @@ func command(dir, name string, program []byte) ([]string, error) {
 		return []string{path}, nil
 	}
 	if err == nil || errors.Is(err, os.ErrNotExist) {
-		// Running helpers keep using the old file.
+		// Replace the file atomically. Helper processes that are already running keep using the old
+		// file.
 		err = renameio.WriteFile(path, program, 0o755)
 	}
 	if err != nil {

@@ -1,6 +1,6 @@
-// Package link is the transport between a container's processes. It sends JSON packets over a unix
-// socket with attached file descriptors, so a command's input and output need not pass through
-// those processes.
+// Package link is the transport between the processes that manage a container. It sends JSON
+// packets over a unix socket, with attached file descriptors. Because descriptors are passed, a
+// command's input and output need not be copied through the managing processes.
 //
 // The messages themselves are defined in package container.
 package link
@@ -90,7 +90,8 @@ func (l Conn) Send(v any, files ...*os.File) error {
 	fds := make([]int, len(files))
 	for i, f := range files {
 		fds[i] = int(f.Fd())
-		// Programs expect blocking reads and writes.
+		// Make the descriptor blocking, because the programs that receive it expect blocking reads
+		// and writes.
 		if err := unix.SetNonblock(fds[i], false); err != nil {
 			return err
 		}

@@ -78,8 +78,9 @@ func imageFromDir(dir, architecture string) (v1.Image, error) {
 	return oneLayer(architecture, v1.Config{}, func(w *tar.Writer) error { return addTree(w, dir) })
 }
 
-// addTree adds a directory's files in lexical order. It omits timestamps, which differ between
-// copies, and skips everything but regular files, directories and links.
+// addTree adds a directory's files to a tar archive in lexical order. It omits timestamps, so that
+// two copies of a directory yield the same archive. It skips everything but regular files,
+// directories and links.
 func addTree(w *tar.Writer, dir string) error {
 	linked := map[[2]uint64]string{}
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {

@@ -23,7 +23,8 @@ func readELF(r io.ReaderAt) (*elf.File, error) {
 	if elf.Data(header[elf.EI_DATA]) == elf.ELFDATA2MSB {
 		order = binary.BigEndian
 	}
-	// shoff is e_shoff. counts are e_phentsize, e_phnum, e_shentsize, e_shnum and e_shstrndx.
+	// These slices refer to fields of the ELF header. shoff covers e_shoff. The "counts" slice
+	// covers e_phentsize, e_phnum, e_shentsize, e_shnum and e_shstrndx.
 	shoff, counts, sectionsAt := header[40:48], header[54:64], order.Uint64(header[40:])
 	if elf.Class(header[elf.EI_CLASS]) == elf.ELFCLASS32 {
 		shoff, counts, sectionsAt = header[32:36], header[42:52], uint64(order.Uint32(header[32:]))

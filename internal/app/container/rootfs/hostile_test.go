@@ -127,8 +127,8 @@ func TestUnpackDiscardsInterruptedAttempt(t *testing.T) {
 	}
 }
 
-// A short file name in a PAX header shares memory with the header's other records, so retaining the
-// name would retain them all.
+// Go's tar reader returns a file name that shares memory with all other records of its PAX header.
+// Retaining even a short name would therefore retain the whole header.
 func TestLoadDoesNotRetainTarHeaders(t *testing.T) {
 	const files, padding = 64, 512 << 10
 	b := blobs{}
@@ -163,7 +163,8 @@ func TestLoadDoesNotRetainTarHeaders(t *testing.T) {
 	}
 }
 
-// Each of two concurrent images fits in half of the free space, but together they exceed it.
+// Two images are unpacked concurrently. Each one alone fits in half of the free disk space, but
+// together they need more than half.
 func TestConcurrentUnpacksLeaveFreeSpace(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")

@@ -126,8 +126,8 @@ func cleanPath(name string) (string, error) {
 	return clean, nil
 }
 
-// create creates the file for an entry. Devices and FIFOs are skipped, because containers get their
-// own.
+// create creates the file for a tar entry. It skips devices and FIFOs, because each container gets
+// its own instead of taking them from the image.
 func (u *unpacker) create(at string, h *tar.Header, content io.Reader) error {
 	if h.Typeflag == tar.TypeDir {
 		if about, err := u.root.Lstat(at); err != nil || !about.IsDir() {

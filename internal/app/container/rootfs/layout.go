@@ -76,7 +76,7 @@ func layoutImage(from files, architecture string) (v1.Image, error) {
 type layout struct {
 	files
 	manifest v1.Descriptor
-	// indexes counts the indexes that choose has read.
+	// indexes counts the OCI image indexes that the method layout.choose has read.
 	indexes int
 }
 
@@ -110,7 +110,8 @@ func (l *layout) blob(h v1.Hash) ([]byte, error) {
 // maxDepth limits the nesting of indexes.
 const maxDepth = 3
 
-// choose returns the only image for an architecture in an index or its nested indexes.
+// choose returns the image for the given architecture from an OCI index, including its nested
+// indexes. There must be exactly one such image.
 func (l *layout) choose(raw []byte, architecture string, depth int) (v1.Descriptor, error) {
 	if l.indexes++; l.indexes > maxIndexes {
 		return v1.Descriptor{}, ErrMetadataTooLarge

@@ -32,7 +32,8 @@ const (
 	zstdMagic     = "\x28\xb5\x2f\xfd"
 )
 
-// openLayer returns a layer's tar stream. It decodes zstd itself in order to limit the window.
+// openLayer returns a layer's tar stream. It decodes zstd itself in order to limit the size of the
+// decoder's window (maxZstdWindow).
 func openLayer(l v1.Layer) (io.ReadCloser, error) {
 	compressed, err := l.Compressed()
 	if err != nil {

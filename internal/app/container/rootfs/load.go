@@ -206,8 +206,9 @@ type tarFiles struct {
 
 func (t tarFiles) has(name string) bool { _, ok := t.parts[name]; return ok }
 
-// maxParts and maxPartName limit the memory of a scan. An image archive has few files, and their
-// names are short.
+// maxParts and maxPartName bound the memory needed to index a tar archive. At most maxParts files
+// are indexed, and files with names longer than maxPartName are skipped. An image archive has few
+// files, and their names are short.
 const maxParts, maxPartName = 100_000, 256
 
 func scan(file string) (tarFiles, error) {

@@ -65,8 +65,8 @@ func checkManifest(img v1.Image) error {
 	return err
 }
 
-// checkDockerArchive applies the metadata limits to those files in a Docker archive that the
-// tarball package reads into memory.
+// checkDockerArchive applies the metadata limits to a Docker archive. It checks only the files that
+// go-containerregistry's tarball package reads into memory.
 func checkDockerArchive(file string) error {
 	data, err := readArchived(file, "manifest.json")
 	if err != nil {
@@ -108,8 +108,8 @@ func readArchived(file, name string) ([]byte, error) {
 	}
 }
 
-// metadataTransport applies the metadata limits to every HTTP response until its "layers" field is
-// set.
+// metadataTransport applies the image metadata limits to every HTTP response. Setting its "layers"
+// field turns the limits off for later responses.
 type metadataTransport struct {
 	next      http.RoundTripper
 	layers    atomic.Bool

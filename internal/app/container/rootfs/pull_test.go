@@ -11,7 +11,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// A registry on the allow list must not be able to redirect the server to an address outside it.
+// A registry on the allow list must not be able to redirect the server to an address that is not on
+// the list.
 func TestPullChecksEveryRequest(t *testing.T) {
 	var hits atomic.Int32
 	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { hits.Add(1) }))

@@ -40,7 +40,7 @@ func (g *spaceGuard) use(n int) error {
 	return err
 }
 
-// guardedReader reads data that will be written to the guard's file system.
+// guardedReader reads data that will be written to the file system that a spaceGuard monitors.
 type guardedReader struct {
 	r     io.Reader
 	space *spaceGuard

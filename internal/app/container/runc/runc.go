@@ -26,18 +26,18 @@ import (
 	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
-// Dir is a directory that exists on every host and that all users may traverse. A container's users
-// cannot traverse the server's own directories, so everything that runc needs is kept in a tmpfs
-// that is mounted over Dir, visible only to the shim. Root is the container's root file system
-// inside Dir.
+// Dir is a directory that exists on every host and that all users may traverse. It is needed
+// because a container's users cannot traverse the server's own directories. A tmpfs that only the
+// shim can see is mounted over Dir, and holds everything that runc needs. Root is the container's
+// root file system inside Dir.
 const (
 	Dir  = "/dev/shm"
 	Root = Dir + "/root"
 )
 
-// Runner runs processes in a shim's single container. runc runs once for each step and then exits,
-// so the processes that it starts are reparented to the namespace's init process, the shim. The
-// zero value is ready to use.
+// Runner runs processes in a shim's single container. runc runs once for each operation and then
+// exits. The processes that runc starts are then reparented to the shim, which is the init process
+// of their PID namespace. The zero value is ready to use.
 type Runner struct {
 	// calls is a counter that gives each temporary file for runc a unique number.
 	calls atomic.Uint64
@@ -50,7 +50,7 @@ type Command struct {
 	Args    []string `json:"args"`
 	Env     []string `json:"env,omitempty"`
 	WorkDir string   `json:"work_dir,omitempty"`
-	// User is as in container.Spec.
+	// User has the same format and meaning as container.Spec.User.
 	User     string `json:"user,omitempty"`
 	Terminal bool   `json:"terminal,omitempty"`
 }
@@ -107,7 +107,8 @@ func (r *Runner) Exec(p *specs.Process, stdio [3]*os.File) (one *os.Process, ter
 	return one, terminal, nil
 }
 
-// runTerminal makes runc start a process with a new terminal, and returns both.
+// runTerminal makes runc start a process with a new terminal. It returns the process and the
+// terminal.
 func (r *Runner) runTerminal(args ...string) (_ *os.Process, terminal *os.File, err error) {
 	path := r.file("console")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
@@ -190,7 +191,8 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 const maxOpen = 65536
 
 // Rlimits returns the resource limits for a container process. The argument is the maximum number
-// of processes and threads for its user. No limit exceeds the server's own.
+// of processes and threads that the process's Unix user may have. No returned limit is higher than
+// the server's own limit.
 func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
 	var list []specs.POSIXRlimit
 	for _, l := range []struct {

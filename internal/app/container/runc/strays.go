@@ -23,11 +23,12 @@ func processes() (map[int]bool, error) {
 	return pids, nil
 }
 
-// reapStrays kills and reaps the child processes whose PIDs are not in the set "before". When runc
-// fails halfway, it leaves such children to the shim without reporting their PIDs. The kernel
+// reapStrays kills and reaps the child processes whose PIDs are not in the "before" set. When runc
+// fails halfway, it leaves such children to the shim without reporting their PIDs.
+//
+// A single unreaped child would keep the shim from ever seeing the container exit. The kernel
 // reports the exit of a container's main process only after all other processes in its namespace
-// have been reaped (zap_pid_ns_processes), so a single unreaped child would block that report
-// forever.
+// have been reaped (zap_pid_ns_processes).
 func reapStrays(before map[int]bool) error {
 	for again := true; again; { // repeat, because a stray process may have forked in the meantime
 		now, err := processes()

@@ -21,18 +21,18 @@ type Users struct {
 const (
 	// RangeSize is the number of user IDs per container.
 	RangeSize = 1 << 16
-	// firstUser is the lowest host user ID given to containers. It is above the IDs that the
-	// confine package uses for machines. The containers' ID ranges end below the IDs that systemd
-	// leaves unassigned (UIDS-GIDS.md).
+	// firstUser is the lowest host user ID given to containers. It is above the IDs that package
+	// confine uses for machines. All container ID ranges stay below the IDs that systemd leaves
+	// unassigned (see systemd's UIDS-GIDS.md).
 	firstUser  = 0x7100_0000
 	userRanges = (0x8000_0000 - firstUser) / RangeSize
-	// sandboxRanges is the number of user ID ranges, counted from the first, that are reserved for
-	// the sandbox package.
+	// sandboxRanges is the number of user ID ranges that are reserved for package sandbox. These
+	// are the lowest ranges.
 	sandboxRanges = 256
 )
 
-// AllocateUsers reserves a range that no other container on this server uses. The reservation is a
-// byte-range lock on a shared file, and lasts until the returned file is closed.
+// AllocateUsers reserves a range of host user IDs that no other container on this server uses. The
+// reservation is a byte-range lock on a shared file, and lasts until the returned file is closed.
 func AllocateUsers(path, id string) (Users, *os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -104,8 +104,8 @@ func openRegular(dir *os.Root, name string) (*os.File, error) {
 	return f, nil
 }
 
-// Chown gives a process's stdio pipes to its user, so that the process can reopen them through
-// /dev/stdout.
+// Chown makes a process's Unix user the owner of the process's stdio pipes, so that the process can
+// reopen them through /dev/stdout.
 func (u Users) Chown(who specs.User, files ...*os.File) error {
 	for _, f := range files {
 		about, err := f.Stat()

@@ -24,8 +24,8 @@ var (
 	readOnly = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
 )
 
-// bundle returns the configuration for runc. The directory root and the sources of the mounts must
-// be mounted already.
+// bundle returns the configuration for runc. The container's root file system must already be
+// mounted at the given root path, and the source of each mount must be mounted too.
 func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
 	all, err := resolveTargets(root, systemMounts(), append(tmpMounts(s), ownMounts(mounts)...))
 	if err != nil {

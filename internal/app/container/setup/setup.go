@@ -175,8 +175,8 @@ func (k *creator) runcCreate(placed []container.Mount, stdout, stderr *os.File) 
 }
 
 // serveVolumes keeps a container's volumes mounted until the shim signals that the container has
-// exited. It kills the container if a volume becomes unusable, because the container would
-// otherwise see I/O errors caused only by a host fault.
+// exited. It kills the container if a volume becomes unusable. Otherwise the container would see
+// I/O errors that come from a fault on the host and not from the volume.
 func serveVolumes(shim link.Conn, main *os.Process, m *mounts, log io.Writer) error {
 	debug.FreeOSMemory() // creating the container needed more memory than serving does
 	var ended atomic.Bool

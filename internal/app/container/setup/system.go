@@ -28,7 +28,8 @@ const (
 // cgroupDir is the standard cgroup mount point.
 const cgroupDir = "/sys/fs/cgroup"
 
-// Mount flags that disable devices and setuid programs, or all execution as well.
+// The first set of mount flags disables devices and setuid programs. The second set also disables
+// all execution.
 const (
 	noSuidDev     = unix.MS_NOSUID | unix.MS_NODEV
 	noSuidDevExec = noSuidDev | unix.MS_NOEXEC

@@ -31,9 +31,10 @@ type mountTable struct {
 	mounted []specs.Mount
 }
 
-// resolveTargets returns the system mounts followed by the container's own mounts, whose targets
-// have their symlinks resolved inside the container. It rejects an image or a volume whose symlinks
-// would redirect a system mount, or would place another mount on top of a system mount.
+// resolveTargets returns the system mounts followed by the container's own mounts. It resolves the
+// symlinks in the targets of the container's own mounts, as seen from inside the container. It
+// returns an error if a symlink in the image or in a volume would redirect a system mount, or would
+// place another mount on top of a system mount.
 func resolveTargets(root string, system, own []specs.Mount) ([]specs.Mount, error) {
 	t := mountTable{root: root}
 	for _, dir := range systemDirs {
@@ -104,7 +105,7 @@ func (t *mountTable) resolve(name string) (string, error) {
 	return resolved, nil
 }
 
-// readlink returns the target of the symlink name, or "" if name is not a symlink.
+// readlink returns the target of the symlink at the given path, or "" if the path is not a symlink.
 func (t *mountTable) readlink(name string) (string, error) {
 	if reserved(name) {
 		return "", nil
@@ -114,7 +115,8 @@ func (t *mountTable) readlink(name string) (string, error) {
 		if !isUnder(name, m.Destination) {
 			continue
 		}
-		// name is the mount point itself, or is in a file system that is not a bind mount.
+		// The path is either the mount point itself, or lies in a file system that is not a bind
+		// mount.
 		if name == m.Destination || m.Type != "bind" {
 			return "", nil
 		}

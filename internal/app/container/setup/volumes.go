@@ -101,8 +101,9 @@ func (k *creator) mountVolume(m container.Mount, at string) (*disk.Disk, error) 
 	})
 }
 
-// chownVolume gives a new volume's root directory the owner and mode of the image's directory at
-// the mount target. If the image has no such directory, the container's user becomes the owner.
+// chownVolume sets the owner and mode of a new volume's root directory. It copies them from the
+// directory that the image has at the mount target. If the image has no such directory, the
+// container's user becomes the owner.
 func (k *creator) chownVolume(dir, target string) error {
 	owner, mode := k.user, os.FileMode(0o755)
 	root, err := os.OpenRoot(runc.Root)

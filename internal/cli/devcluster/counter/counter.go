@@ -24,8 +24,8 @@ type Report struct {
 	Boot string
 	// Time is the guest's clock when it wrote Count, with a resolution of one second.
 	Time time.Time
-	// Stall is the longest time that the guest took to write and sync one number during this boot,
-	// by the guest's clock. It is 0 if the guest does not report it.
+	// Stall is the longest time that the guest took to write and sync one counter value since it
+	// booted, measured by the guest's clock. It is 0 if the report omits this value.
 	Stall time.Duration
 }
 

@@ -13,8 +13,8 @@ type ErrorLog struct {
 	Last string
 }
 
-// Report logs err unless it repeats the last error or ctx is done. A nil error resets the log.
-// Report returns true if err is not nil and ctx is not done.
+// Report logs err, unless err is the same as the last logged error or ctx is done. A nil err clears
+// the last logged error. Report returns true if err is not nil and ctx is not done.
 func (c *ErrorLog) Report(ctx context.Context, err error) bool {
 	switch {
 	case err == nil:

@@ -65,8 +65,9 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 	return append(lines, flattening(st, v)...)
 }
 
-// imageFetchProgress describes how far a replica's server has got in fetching the image from which
-// the replica will be created. It returns "" if the replica is not waiting for an image.
+// imageFetchProgress describes the progress of an image download that a new replica is waiting for.
+// The replica's server must fetch the image before it can create the replica. The result is "" if
+// the replica is not waiting for an image.
 func imageFetchProgress(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
 	i := st.Images.Get(v.GetBase().GetImageId())
 	if i == nil || r.GetState() != creating {

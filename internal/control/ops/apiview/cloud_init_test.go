@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// TestViewDoesNotRedactRecord checks that building a view leaves the secrets in the original
-// record.
+// TestViewDoesNotRedactRecord checks that the secrets are redacted only in a machine's API view.
+// The catalog record from which the view is built must keep them.
 func TestViewDoesNotRedactRecord(t *testing.T) {
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{PasswordHash: "$6$a$b"}}}
 	_ = Machine(&catalog.State{}, m)

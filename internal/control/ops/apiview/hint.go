@@ -10,9 +10,10 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// Records store a problem as text only. The functions in this file add its remedies.
+// Catalog records store a problem as plain text. The functions in this file attach suggested
+// actions (remedies) to that text for API responses.
 
-// diskProblem returns the problem of a disk.
+// diskProblem returns the problem that is recorded for a disk, together with any suggested actions.
 func diskProblem(d *argonv1.Disk) *argonv1.Hint {
 	name, problem := record.DiskName(d), d.GetProblem()
 	switch problem {
@@ -24,7 +25,8 @@ func diskProblem(d *argonv1.Disk) *argonv1.Hint {
 	return record.Hint(problem)
 }
 
-// statusReason returns the reason in a machine's status, or nil if no remedy applies to it.
+// statusReason returns the reason in a machine's status, together with a suggested action. It
+// returns nil if there is no action to suggest.
 func statusReason(st *catalog.State, m *argonv1.Machine) *argonv1.Hint {
 	reason := m.GetStatus().GetReason()
 	if reason == "" {

@@ -20,7 +20,7 @@ import (
 )
 
 // HasOnlyInSyncReplica reports whether a server has a volume's only in-sync replica. Replicas on
-// removed servers are ignored, although the record may briefly still list them.
+// removed servers are ignored, although the volume's record may still list them for a short time.
 func HasOnlyInSyncReplica(st *catalog.State, v *argonv1.Volume, serverID string) bool {
 	here, elsewhere := false, false
 	for _, r := range v.GetReplicas() {

@@ -13,8 +13,8 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 	return []*argonv1.PublishedPort{{ClusterPort: cluster, GuestPort: guest}}
 }
 
-// TestMachineViewProblems checks that a machine's view shows ports that a server cannot open and
-// changes that need a restart.
+// TestMachineViewProblems checks that the API reports two problems of a machine: published ports
+// that a server cannot open, and changes that need a restart.
 func TestMachineViewProblems(t *testing.T) {
 	st := opstest.NewState("a", "b", "c")
 	m := &argonv1.Machine{

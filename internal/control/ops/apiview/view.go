@@ -83,8 +83,8 @@ func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
 	return v
 }
 
-// pendingHotplug describes the resizes, disks and NICs that are being added to or removed from a
-// machine's guest.
+// pendingHotplug describes the changes that are still being applied to a machine's running guest:
+// resizes, and disks or NICs that are being added or removed.
 func pendingHotplug(st *catalog.State, m *argonv1.Machine) []string {
 	if m.GetAssignment().GetServerId() == "" {
 		return nil
@@ -142,9 +142,9 @@ func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 	return nil
 }
 
-// processorWarnings warns about servers whose CPUs are below the configured CPU level. If no level
-// is configured, it warns about servers with older CPUs than the others, because they lower the
-// level for all machines.
+// processorWarnings warns about servers whose CPUs are below the cluster's configured CPU feature
+// level. If no level is configured, it warns about servers whose CPUs are older than the rest,
+// because such a server lowers the level for all machines.
 func processorWarnings(st *catalog.State) []*argonv1.Hint {
 	set, newest := record.ConfiguredCPULevel(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
 	hosts := slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
@@ -231,7 +231,8 @@ func Warnings(st *catalog.State) []*argonv1.Hint {
 	return append(w, ops.PlainHints(lacks)...)
 }
 
-// missingFeatureWarnings lists the features that machines would lack on a server.
+// missingFeatureWarnings returns a warning for each feature that the given server cannot provide to
+// machines.
 func missingFeatureWarnings(s *argonv1.Server) []string {
 	var w []string
 	name := s.GetMeta().GetName()

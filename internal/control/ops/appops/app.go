@@ -53,8 +53,8 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 		if err := cmp.Or(ops.SetLabels("app", g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
 			return err
 		}
-		// Write the oldest server's record too. Every transaction that publishes ports does so,
-		// which makes concurrent ones conflict; see planMachine.
+		// Write the oldest server's record too. Every transaction that publishes ports writes that
+		// record, so two such transactions conflict if they run concurrently. See planMachine.
 		txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
 		holdGroupOwner(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
@@ -185,7 +185,7 @@ func (s Apps) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*
 	return &argonv1.RestartAppResponse{App: view}, nil
 }
 
-// change updates an app's record and returns its new view.
+// change updates an app's record and returns the updated app in its API form.
 func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*catalog.State, *argonv1.App) error) (*argonv1.AppView, error) {
 	return s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) error {
 		old, err := appOf(st, req)
@@ -212,7 +212,7 @@ func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*ca
 	})
 }
 
-// write commits a transaction and returns the view of the named app.
+// write commits a transaction and then returns the named app in its API form.
 func (s Apps) write(ctx context.Context, name string, plan func(*catalog.State, *catalog.Txn) error) (*argonv1.AppView, error) {
 	st, err := s.Parts.UpdateAndRead(ctx, plan)
 	if err != nil {
@@ -261,7 +261,7 @@ func (s Apps) GetApp(ctx context.Context, req *argonv1.GetAppRequest) (*argonv1.
 	return &argonv1.GetAppResponse{App: AppView(st, g)}, nil
 }
 
-// WatchApp streams an app's view whenever it changes.
+// WatchApp sends the client an app's current state whenever that state changes.
 func (s Apps) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, stream ops.Sender[argonv1.WatchAppResponse]) error {
 	return ops.Watch(ctx, s.Parts, func(st *catalog.State) (*argonv1.AppView, error) {
 		g, ok := ops.ByName(&st.Apps, req.GetName())

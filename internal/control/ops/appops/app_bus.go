@@ -60,7 +60,8 @@ func appBus(_ *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// overridesBus reports whether the spec given for a bus has values that differ from the fixed ones.
+// overridesBus reports whether the spec that was given for a bus tries to change any of the
+// settings that are fixed for every bus.
 func overridesBus(given, fixed *argonv1.AppSpec) bool {
 	c, v := given.GetTemplate().GetContainer(), given.GetVolumes()[0]
 	return len(c.GetCommand()) > 0 && !slices.Equal(c.GetCommand(), fixed.GetTemplate().GetContainer().GetCommand()) ||

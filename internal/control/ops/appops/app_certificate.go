@@ -9,8 +9,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// SignAppCertificate certifies a public key for an instance. The method's permission limits a
-// confined server to the instances assigned to it.
+// SignAppCertificate signs a certificate for an app instance's public key. A confined server may
+// call it only for instances that are assigned to that server. The RPC's declared permission
+// enforces this.
 func (s Apps) SignAppCertificate(_ context.Context, req *argonv1.SignAppCertificateRequest) (*argonv1.SignAppCertificateResponse, error) {
 	id := req.GetMachineId()
 	if s.Parts.View.State().Machines.Get(id).GetInstanceOf() == nil {

@@ -16,11 +16,11 @@ import (
 
 // This file follows the logs of an app's instances, even when they move between servers.
 
-// followPause is the delay before a follower reacts to a catalog change, and before it retries a
-// log that could not be read.
+// followPause is used while following app logs. It is the delay before reacting to a catalog
+// change, and the delay before retrying a log that could not be read.
 const followPause = 500 * time.Millisecond
 
-// follower reads the logs of instances.
+// follower streams the logs of an app's instances to a client that is following them.
 type follower struct {
 	*ops.Parts
 	req *argonv1.ReadAppLogRequest

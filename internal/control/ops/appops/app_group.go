@@ -11,11 +11,12 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// An app can join another app's messaging group (Container.messaging_group) only if the group's
-// owner lists it in AppSpec.allow_messaging. This rule is checked whenever either app is created or
-// updated.
+// An app can join another app's messaging group (Container.messaging_group) only with consent. The
+// app that owns the group must list the joining app in AppSpec.allow_messaging. This rule is
+// checked whenever either app is created or updated.
 
-// joinedGroup returns the messaging group that g is about to join, or "" if that does not change.
+// joinedGroup returns the messaging group that app g is about to join, or "" if the app is not
+// joining a new group.
 func joinedGroup(st *catalog.State, g *argonv1.App) string {
 	group := g.GetSpec().GetTemplate().GetContainer().GetMessagingGroup()
 	before := st.Apps.Get(g.GetMeta().GetId()).GetSpec().GetTemplate().GetContainer().GetMessagingGroup()
@@ -42,9 +43,9 @@ func checkJoinConsent(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// checkGroupMembers returns an error if app g owns a messaging group that has a member which g does
-// not allow. This also applies to a new app that reuses the name of a removed app whose group still
-// has members.
+// checkGroupMembers returns an error if the messaging group that app g owns has a member that g
+// does not allow. Even a new app can fail this check. It may reuse the name of a removed app whose
+// group still has members.
 func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	name, allowed := g.GetMeta().GetName(), g.GetSpec().GetAllowMessaging()
 	for _, member := range allowed {
@@ -61,8 +62,8 @@ func checkGroupMembers(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// holdGroupOwner handles an app g that is joining a messaging group. It adds the record of the app
-// that owns the group to txn, so that txn fails if the owner concurrently withdraws its consent.
+// holdGroupOwner is called when app g joins a messaging group. It adds the record of the group's
+// owner to txn. The transaction then fails if the owner concurrently withdraws its consent.
 func holdGroupOwner(st *catalog.State, g *argonv1.App, txn *catalog.Txn) {
 	if owner, ok := ops.ByName(&st.Apps, joinedGroup(st, g)); ok {
 		txn.Put(proto.CloneOf(owner))

@@ -51,7 +51,8 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-// asAppError rewrites an error from the shared machine validation so that it refers to the app.
+// asAppError rewords an error from the validation code that apps share with machines, so that the
+// error names the app.
 func asAppError(g *argonv1.App, err error) error {
 	var coded *ops.Error
 	if !errors.As(err, &coded) {

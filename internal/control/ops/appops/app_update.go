@@ -56,7 +56,8 @@ func checkVolumeChanges(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec
 }
 
 // checkVolumeChange returns an error if a change to an app's spec cannot be applied to the existing
-// volume v. The old and want arguments are the volume's current and requested entries in the spec.
+// volume v. The "old" argument is the volume's current entry in the spec, and "want" is the
+// requested entry.
 func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.AppVolume) error {
 	is, size := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, want.GetSizeBytes()
 	fileSystem := want.GetFileSystem()

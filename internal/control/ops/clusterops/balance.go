@@ -47,8 +47,9 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 		move.InProgress = true
 		res.Moves = append(res.Moves, move)
 	}
-	// Forecast three rounds of moves: the automatic moves, the moves that an explicit rebalance
-	// request would add, and the moves that would follow if every machine were allowed to move.
+	// Forecast three rounds of moves. The first holds the automatic moves. The second holds the
+	// moves that an explicit rebalance request would add. The third holds the moves that would
+	// follow if every machine were allowed to move.
 	automatic, requested := balance.NewHolds(st, now), balance.NewHolds(withRebalanceRequested(st, now), now)
 	first := balance.Options{Replicas: true, Stays: automatic.Reason}
 	if !balance.Enabled(st) {
@@ -84,7 +85,8 @@ const (
 	skipProposed = "proposed only"
 )
 
-// skipHint returns the reason to skip a move with its remedy, or nil if it has none.
+// skipHint takes the reason why a rebalancing move is skipped, and returns it together with a
+// suggested action. It returns nil if there is no action to suggest.
 func skipHint(reason string) *argonv1.Hint {
 	switch reason {
 	case skipDisabled:

@@ -36,7 +36,8 @@ func (s Cluster) ListClients(ctx context.Context, req *argonv1.ListClientsReques
 }
 
 // RevokeClient revokes client certificates by name or serial number. Callers may revoke their own
-// certificate, because a server's local socket always admits an administrator.
+// certificate. That cannot lock them out, because an administrator can always connect through a
+// server's local socket.
 func (s Cluster) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequest) (*argonv1.RevokeClientResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

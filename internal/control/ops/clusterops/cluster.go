@@ -43,7 +43,8 @@ type Cluster struct {
 	Backups *sync.Map
 }
 
-// Bootstrap implements the cluster operations that work before this server is a member.
+// Bootstrap implements the cluster operations that are available even before this server belongs to
+// a cluster.
 type Bootstrap struct{ Local ops.Local }
 
 func (s Bootstrap) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error) {
@@ -84,12 +85,12 @@ func checkNewServer(name, zone string) error {
 	return ops.CheckZone(zone)
 }
 
-// maxCPUOvercommit is the maximum number of vCPUs per CPU, which leaves each vCPU at least a
-// hundredth of a CPU.
+// maxCPUOvercommit is the maximum number of vCPUs per physical CPU. At this limit, each vCPU still
+// gets a hundredth of a CPU.
 const maxCPUOvercommit = 100
 
-// minBalanceRate is the lowest rebalancing rate, in bytes per second. It catches a rate that was
-// given without a unit.
+// minBalanceRate is the lowest rebalancing rate that can be configured, in bytes per second. The
+// minimum rejects a rate that was mistakenly given without a unit.
 const minBalanceRate = 1 << 20
 
 const maxScrubInterval = 100 * 365 * 24 * time.Hour

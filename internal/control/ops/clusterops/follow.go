@@ -11,10 +11,11 @@ import (
 )
 
 // MaxFollowStreams limits the FollowCatalog streams of one confined server. A server needs only one
-// stream, but the streams of dead connections still count until a ping fails.
+// stream. The limit is higher because a stream on a dead connection still counts until a ping
+// fails.
 const MaxFollowStreams = 16
 
-// Catalog streams the catalog to servers that do not vote.
+// Catalog is the API service that streams catalog records to servers that do not vote.
 type Catalog struct {
 	Parts *ops.Parts
 	// Followers counts the FollowCatalog streams of each confined server. All Catalog values on one

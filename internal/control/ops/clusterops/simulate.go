@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/whatif"
 )
 
-// simulationTimeout limits the CPU time that one simulation takes from a server.
+// simulationTimeout limits how long one what-if simulation may use a server's CPU.
 const simulationTimeout = time.Minute
 
 // Simulator runs what-if simulations on the current catalog.

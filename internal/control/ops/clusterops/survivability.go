@@ -16,8 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// survivability combines quorum, replicas and spare capacity into the number of server failures that
-// the cluster tolerates. Local volumes are not counted: they are lost with their server by design.
+// survivability computes how many server failures the cluster can tolerate, taking into account
+// quorum, replicas and spare capacity. It ignores local volumes, because they are lost with their
+// server by design.
 func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.Survivability {
 	t := tolerance{st: st, zones: map[string]bool{}}
 	catalogVoters, appVoters := placement.VoterIDs(st)
@@ -44,8 +45,9 @@ func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.S
 	return t.lowest
 }
 
-// tolerance tracks the lowest number of tolerable server failures that has been found so far, and
-// the zones whose failure the cluster would not survive.
+// tolerance accumulates the result while the cluster's fault tolerance is computed. It holds the
+// lowest number of tolerable server failures found so far. It also holds the zones whose failure
+// the cluster would not survive.
 type tolerance struct {
 	st     *catalog.State
 	lowest *argonv1.Survivability
@@ -60,8 +62,8 @@ func (t *tolerance) lower(servers int, limit argonv1.SurvivabilityLimit, format 
 	}
 }
 
-// require returns how many of the given servers are up. The need argument is how many of them must
-// stay up. require also records each zone whose failure would leave fewer than that.
+// require returns how many of the given servers are up. The "need" argument is how many of them
+// must stay up. require also records each zone whose failure would leave too few of them up.
 func (t *tolerance) require(serverIDs []string, need int) (up int) {
 	slices.Sort(serverIDs)
 	serverIDs = slices.DeleteFunc(slices.Compact(serverIDs), func(id string) bool { return !placement.Alive(t.st, id) })

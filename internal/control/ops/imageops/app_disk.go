@@ -17,8 +17,8 @@ import (
 
 // This file supports building boot disks from app images that are stored in the cluster.
 
-// openApp opens an app image. If the image is not on this server, it instead returns the ID of a
-// live server that has a copy.
+// openApp opens the local copy of an app image. If this server has no copy, openApp instead returns
+// the ID of a live server that has one.
 func openApp(p *ops.Parts, st *catalog.State, name string) (file *os.File, at string, err error) {
 	i, ok := ops.ByName(&st.Images, name)
 	switch {

@@ -111,9 +111,11 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 	return header, nil
 }
 
-// RecordImage creates the catalog record for a staged image. On failure it discards the staged
-// data. It keeps the data if the outcome of the commit is unknown, because a record without data
-// would be worse than data without a record. The agent deletes such orphaned data at startup.
+// RecordImage creates the catalog record for an image whose data has been staged on this server. If
+// that fails, it discards the staged data.
+//
+// If the outcome of the commit is unknown, RecordImage keeps the data, because a record without
+// data would be worse than data without a record. The agent deletes such orphaned data at startup.
 func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.ImportImageRequest_Header, staged *image.Staged) error {
 	if err := ctx.Err(); err != nil {
 		return errors.Join(err, staged.Discard())
@@ -144,7 +146,8 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 	return err
 }
 
-// MachineHints converts image hints to their API form. It returns nil if there are none.
+// MachineHints converts an image's suggested machine settings to their API form. It returns nil if
+// there are none.
 func MachineHints(h image.Hints) *argonv1.MachineHints {
 	if h == (image.Hints{}) {
 		return nil
@@ -186,7 +189,7 @@ func (s Images) GetImage(ctx context.Context, req *argonv1.GetImageRequest) (*ar
 	return &argonv1.GetImageResponse{Image: redactSource(i)}, nil
 }
 
-// redactSource hides any credentials in an image's source URL, in case a record holds them.
+// redactSource hides any credentials in the source URL of an image record.
 func redactSource(i *argonv1.Image) *argonv1.Image {
 	if source := fetch.Redact(i.GetSource()); source != i.GetSource() {
 		i = proto.CloneOf(i)
@@ -233,8 +236,8 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 	return res, err
 }
 
-// appNeedingRollbackImage returns an app that is being updated and may need the image to roll back
-// if the update fails, or nil.
+// appNeedingRollbackImage returns an app that might still need the given image, or nil if there is
+// none. Such an app is being updated, and would roll back to that image if the update fails.
 func appNeedingRollbackImage(st *catalog.State, imageID string) *argonv1.App {
 	for g := range st.Apps.Values() {
 		if g.GetUpdating() && slices.ContainsFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool {

@@ -7,8 +7,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// CheckImageAccess returns an error unless the given confined server may fetch the image. The
-// server that stores the image calls it before sending a copy.
+// CheckImageAccess returns an error unless the given confined server may fetch the image. A server
+// that stores the image makes this call before it sends the image to a confined server.
 func (s Images) CheckImageAccess(ctx context.Context, req *argonv1.CheckImageAccessRequest) (*argonv1.CheckImageAccessResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// EnsureURL returns the name of the image that came from url, and imports the image if there is
-// none. During an import, it calls the progress function with updates.
+// EnsureURL returns the name of the image that was imported from url. If there is no such image,
+// EnsureURL imports it, and reports the import's progress to the "progress" function.
 func (s Images) EnsureURL(ctx context.Context, url string, progress func(*argonv1.ImportImageResponse) error) (name string, imported bool, err error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {

@@ -153,7 +153,8 @@ func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachin
 	if err != nil {
 		return nil, err
 	}
-	// Also stop waiting if the machine has already been resumed.
+	// Wait until the suspended machine has been unassigned from its server. Also stop waiting if
+	// the machine has already been resumed.
 	st, err := s.awaitCheckpoint(ctx, c, func(st *catalog.State) bool {
 		m := st.Machines.Get(c.GetMachineId())
 		return m.GetAssignment().GetServerId() == "" || !record.ToSuspend(m)
@@ -385,8 +386,8 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 	return m, checkCanResume(st, m)
 }
 
-// ListCheckpoints lists the checkpoints of machines. To find out whether a machine is suspended,
-// see the machine's state instead.
+// ListCheckpoints lists the checkpoints of machines. The list does not show whether a machine is
+// suspended. Use the machine's state for that.
 func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheckpointsRequest) (*argonv1.ListCheckpointsResponse, error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
@@ -418,8 +419,8 @@ func (s Checkpoints) GetCheckpoint(ctx context.Context, req *argonv1.GetCheckpoi
 	return &argonv1.GetCheckpointResponse{Checkpoint: checkpointView(st, c)}, nil
 }
 
-// RemoveCheckpoint removes a checkpoint. It returns once no machine can resume from it; the space
-// is reclaimed later.
+// RemoveCheckpoint removes a checkpoint. It returns once no machine can resume from the checkpoint.
+// The disk space is reclaimed later.
 func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCheckpointRequest) (*argonv1.RemoveCheckpointResponse, error) {
 	name := req.GetName()
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {

@@ -43,8 +43,9 @@ func nextCloudInit(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 		return nil, nil
 	}
 	next = proto.CloneOf(next)
-	// Ignore the revision and content ID that the caller sent. The content ID refers to content
-	// that is stored outside the record, and the catalog decides when to store it that way.
+	// Ignore the revision and content ID that the caller sent. The content ID is set only when the
+	// catalog stores the cloud-init data outside the machine's record, and only the catalog decides
+	// when to do that.
 	next.Revision, next.ContentId = old.GetRevision(), ""
 	was, err := catalog.StripCloudInit(old)
 	if err != nil {
@@ -71,8 +72,8 @@ func checkCloudInit(machine string, b *argonv1.CloudInit) error {
 	return nil
 }
 
-// applyImageDefaults fills in the fields that the request leaves unset from the hardware that the
-// image recommends (argonv1.MachineHints), within the supported limits. It also adds the default
+// applyImageDefaults sets each unset field of the request to the value that the image recommends
+// (argonv1.MachineHints). The values are kept within the supported limits. It also adds the default
 // network.
 func applyImageDefaults(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) error {
 	st, err := p.CurrentState(ctx)

@@ -32,9 +32,9 @@ func (s Machines) CreateMachine(ctx context.Context, req *argonv1.CreateMachineR
 	return s.createMachine(ctx, req, false)
 }
 
-// createMachine implements CreateMachine. The owns flag means that the existing volumes in the
-// request were created for this machine. The machine then becomes their owner, and they are removed
-// together with it.
+// createMachine implements CreateMachine. If the owns flag is set, the existing volumes in the
+// request were created for this machine. The machine then owns those volumes, so removing the
+// machine also removes them.
 func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineRequest, owns bool) (*argonv1.CreateMachineResponse, error) {
 	if err := applyImageDefaults(ctx, s.Parts, m); err != nil {
 		return nil, err
@@ -134,7 +134,8 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	}
 	if len(req.GetSpec().GetPorts()) > 0 {
 		// Published ports must be unique across machines. Every transaction that publishes ports
-		// writes the same record, that of the oldest server, so that two concurrent ones conflict.
+		// therefore writes the oldest server's record, which makes two concurrent transactions
+		// conflict.
 		txn.Put(proto.CloneOf(ops.OldestServer(st)))
 	}
 	txn.Create(m)
@@ -308,9 +309,9 @@ func (s Machines) updateMachineTxn(ctx context.Context, req ops.RecordRequest, c
 	return apiview.Machine(st, m), nil
 }
 
-// RemoveMachine returns once the machine and the disks that it owns are removed, unless the request
-// keeps the disks. Volumes that were created separately are kept. Servers that are down clean up
-// when they return.
+// RemoveMachine removes a machine and returns once the removal is complete. The disks that the
+// machine owns are also removed, unless the request asks to keep them. Volumes that were created
+// separately are kept. Servers that are down clean up when they come back.
 func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineRequest) (*argonv1.RemoveMachineResponse, error) {
 	var machineID string
 	var volumeIDs, kept []string

@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file handles virtual machines that are created from an app image and run its app. The app is
-// configured in the same way as an app instance.
+// This file handles virtual machines that are created from an app's container image and run the app
+// in that image. The app is configured in the same way as an app instance.
 
 // planMachineApp completes the app configuration of a new machine and attaches the app's volumes.
 func planMachineApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.CreateMachineRequest) error {

@@ -107,8 +107,8 @@ func setDrive(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 	return addMedium(p, st, txn, m, volumeops.CreateOptions{Name: mediumName(st, m, image), Image: image, Medium: drive})
 }
 
-// checkBoot returns an error if the machine cannot boot from the network as configured, or if its
-// one-time boot drive is empty.
+// checkBoot returns an error if the machine is set to boot from the network but cannot. It also
+// returns an error if the drive selected for a one-time boot is empty.
 func checkBoot(st *catalog.State, m *argonv1.Machine) error {
 	s, once, about := m.GetSpec(), m.GetRun().GetBootOnce(), ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	switch {

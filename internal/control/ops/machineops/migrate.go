@@ -30,8 +30,8 @@ func (s Machines) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachin
 			return err
 		}
 		workload.RequestMigration(m.Assignment, catalog.NewID(), to, s.Parts.Now(), timeout)
-		// Write the destination's record so that concurrent migrations to it conflict, because it
-		// may have capacity for only one of them.
+		// Write the destination server's record, so that concurrent migrations to that server
+		// conflict. The server may have capacity for only one of the machines.
 		txn.Put(proto.CloneOf(st.Servers.Get(to)))
 		return nil
 	})

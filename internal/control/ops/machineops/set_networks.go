@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
-// This file changes the networks of a machine. On a running guest, each changed interface is
-// replaced by hot-plugging a new NIC and unplugging the old one, so that any guest OS requests its
-// address again.
+// This file changes the networks of a machine. On a running guest, a changed interface is replaced:
+// a new NIC is hot-plugged and the old NIC is unplugged. The replacement makes every guest OS
+// request an address again.
 
 // applyNetworkRequest sets the interfaces that req asks for on m, and reports whether req changes
 // the networks.
@@ -87,8 +87,8 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	return cmp.Or(networkops.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()), networkops.JoinNetworks(st, m), networkops.CheckPortsRoutable(st, m), networkops.CheckFloatingIPsRoutable(st, m))
 }
 
-// hotplugNetworks assigns each changed interface a MAC address that none of the guest's current
-// NICs has, so that the interface is hot-plugged as a new NIC.
+// hotplugNetworks gives each changed interface a MAC address that differs from those of the guest's
+// current NICs. The interface is then hot-plugged as a new NIC.
 func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
 	is := ops.Resource{Kind: "machine", Name: name}

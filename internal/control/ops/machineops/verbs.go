@@ -125,7 +125,8 @@ func (s Machines) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReque
 	return &argonv1.CopyMachineResponse{Machine: apiview.Machine(st, made), Notes: notes, Hints: ops.Actionable(ports)}, nil
 }
 
-// planCopy plans a copy of a machine whose disks are clones of a snapshot of the source's disks.
+// planCopy plans the creation of a copy of a machine. The copy's disks are cloned from a snapshot
+// of the source machine's disks.
 func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string) (*argonv1.Machine, error) {
 	source, err := virtualMachine(st, req.GetName())
 	if err != nil {

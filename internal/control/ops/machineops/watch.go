@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 )
 
-// WatchMachine streams a machine's view whenever it changes.
+// WatchMachine streams a machine, as the API presents it, each time the machine changes.
 func (s Machines) WatchMachine(ctx context.Context, req *argonv1.WatchMachineRequest, stream ops.Sender[argonv1.WatchMachineResponse]) error {
 	return ops.Watch(ctx, s.Parts, func(st *catalog.State) (*argonv1.MachineView, error) {
 		m, ok := ops.ByName(&st.Machines, req.GetName())

@@ -160,9 +160,9 @@ func checkPeer(is ops.Resource, lan *argonv1.Bridged) error {
 	return nil
 }
 
-// checkFreeInBridged checks an address that is requested for a resource other than a machine, such
-// as a floating IP. It returns an error if the address belongs to a machine in the bridged network,
-// or could be assigned to one.
+// checkFreeInBridged returns an error if an IP address belongs to a machine in the bridged network,
+// or could be assigned to a machine there. It is used when the address is requested for another
+// kind of resource, such as a floating IP.
 func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, a netip.Addr) error {
 	if r := record.Range(n); r.Contains(a) {
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)

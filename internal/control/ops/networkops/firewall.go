@@ -230,8 +230,8 @@ func formatPeers(st *catalog.State, side []*argonv1.FirewallPeer) (list []string
 	return list
 }
 
-// shadowedBy returns a rule that is evaluated before r and matches everything that r matches, or
-// nil if it finds none. Peers and ports are compared only literally.
+// shadowedBy returns a rule that is evaluated before r and matches all traffic that r matches, or
+// nil if it finds none. It compares sources, destinations and ports only literally.
 func shadowedBy(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRule {
 	s := r.GetSpec()
 	covers := func(wide, narrow []*argonv1.FirewallPeer) bool {

@@ -101,9 +101,8 @@ func checkRule(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewall
 	return checkSides(st, r, old)
 }
 
-// checkSides validates a firewall rule's sources and destinations. Those that were already in the
-// old rule are not checked again, because the objects that they refer to may have been removed
-// since.
+// checkSides validates a firewall rule's sources and destinations. It skips the entries that the
+// old rule already had, because such an entry may refer to an object that has since been removed.
 func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.FirewallRuleSpec) error {
 	is, n := ops.Resource{Kind: "rule", Name: r.GetMeta().GetName()}, st.Networks.Get(r.GetSpec().GetNetworkId())
 	machines, others := record.Sides(r.GetSpec())

@@ -41,8 +41,9 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 			return nil, err
 		}
 		// Write the target machine's record, so that this transaction conflicts with concurrent
-		// changes to that machine; see planTarget. Write the oldest server's record, so that it
-		// also conflicts with the creation of a network whose subnet contains the address.
+		// changes to that machine; see planTarget. Also write the oldest server's record. Creating
+		// a network writes that record too, so no network whose subnet contains the floating IP can
+		// be created concurrently.
 		txn.Create(a).Put(m).Put(proto.CloneOf(ops.OldestServer(st)))
 		return a, nil
 	})

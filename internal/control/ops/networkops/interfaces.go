@@ -114,8 +114,8 @@ func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 	return nil
 }
 
-// addresses returns a machine's addresses in a network, one per subnet: the requested one, or else
-// a free one.
+// addresses returns one IP address for the machine in each subnet of a network. It uses the
+// requested address if there is one, and otherwise picks a free address.
 func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked []string) (list []string, err error) {
 	is, of := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName()
 	owner := func(a netip.Addr) string {

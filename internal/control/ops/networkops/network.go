@@ -38,8 +38,8 @@ func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkR
 		if n, err = planNetwork(st, req); err != nil {
 			return err
 		}
-		// Every call writes the same record, that of the oldest server, so that two concurrent
-		// calls conflict and cannot create overlapping subnets. planMachine uses the same
+		// Every network creation writes the oldest server's record. Two concurrent creations
+		// therefore conflict and cannot produce overlapping subnets. planMachine uses the same
 		// technique.
 		txn.Create(n).Put(proto.CloneOf(ops.OldestServer(st)))
 		return nil

@@ -120,8 +120,9 @@ func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretV
 // keptValues bounds the number of retained versions, and thus the size of the record.
 const keptValues = 8
 
-// withLatest returns a new revision of an app that uses a secret's latest version, or nil if the
-// app already uses that version. An app that was rolled back may still use an older version.
+// withLatest returns a new revision of the app, updated to use the secret's latest version. It
+// returns nil if the app already uses that version. An app that was rolled back may still use an
+// older version.
 func withLatest(g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
 	g = proto.CloneOf(g)
 	old := proto.CloneOf(g.GetSpec())
@@ -149,7 +150,7 @@ func (s Secrets) ListSecrets(ctx context.Context, req *argonv1.ListSecretsReques
 	return &argonv1.ListSecretsResponse{Secrets: ops.MapViews(st, list, secretView), NextPageToken: next}, nil
 }
 
-// secretView returns the view of a secret, without its values.
+// secretView returns a secret as the API presents it, without the secret's values.
 func secretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
 	s = proto.CloneOf(s)
 	for _, v := range s.GetValues() {

@@ -38,11 +38,12 @@ func (s Secrets) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretK
 	return err
 }
 
-// beginRotation generates the next secret encryption key, unless a rotation is already in progress,
-// and returns the ID of the key that is being replaced. The caller can pass the ID of the key that
-// it expects to replace; a rotation then starts only if that ID matches. If the next key of an
-// unfinished rotation was lost with the only server that had it, beginRotation abandons that key
-// and generates another.
+// beginRotation generates the next secret encryption key, unless a rotation is already in progress.
+// It returns the ID of the key that is being replaced. If the caller passes a key ID, a rotation
+// starts only if that key is the one to be replaced.
+//
+// An unfinished rotation can lose its new key, if the only server that had the key is lost.
+// beginRotation then abandons the lost key and generates another.
 func beginRotation(ctx context.Context, p *ops.Parts, was string) (from string, err error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {

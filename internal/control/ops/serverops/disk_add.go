@@ -17,13 +17,14 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
-// This file adds a disk to a server and adopts the replicas that are already on it, which means
-// recording them in their volumes. The server that has the disk only inspects and attaches it. The
-// server that received the request decides which replicas to adopt, because it has the whole
-// catalog.
+// This file adds a disk to a server and adopts the replicas that are already on the disk. To adopt
+// a replica is to list it in its volume's catalog record. The server that has the disk only
+// inspects and attaches the disk. The server that received the request decides which replicas to
+// adopt, because that server has the whole catalog.
 
-// AddDisk returns when the disk is recorded and its replicas are adopted. If it is interrupted after the
-// disk was attached, repeating it adopts the remaining replicas.
+// AddDisk adds a disk to a server. It returns once the catalog lists the disk and the replicas
+// found on it. If the call is interrupted after the disk was attached, repeating the call records
+// the remaining replicas.
 func (s Servers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	if err := checkClass(req.GetClass()); err != nil {
 		return nil, err
@@ -44,8 +45,8 @@ func (s Servers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 	return attachDisk(ctx, s.Parts, remote, req)
 }
 
-// addDisk inspects, attaches and adopts a disk of the given remote server, or of this server if
-// remote is nil.
+// addDisk inspects and attaches a disk, and records the disk's existing replicas in the catalog.
+// The disk belongs to the given remote server, or to this server if remote is nil.
 func addDisk(ctx context.Context, p *ops.Parts, remote *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	serverID := cmp.Or(remote.GetMeta().GetId(), p.ServerID)
 	step := &argonv1.AddDiskRequest{Server: m.GetServer(), Path: m.GetPath(), Class: m.GetClass(), AttachOnly: true, DryRun: true}
@@ -129,8 +130,8 @@ func previewAdoption(p *ops.Parts, st *catalog.State, serverID string, disk *arg
 	return lines, nil
 }
 
-// adoptReplicas records each replica found on an attached disk in its volume, using a separate
-// transaction for each.
+// adoptReplicas adds each replica that was found on an attached disk to its volume's catalog
+// record. It uses a separate transaction for each replica.
 func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *argonv1.AddDiskResponse) (lines []*argonv1.Hint, err error) {
 	for _, found := range disk.GetReplicas() {
 		var line *argonv1.Hint
@@ -162,8 +163,8 @@ type adoption struct {
 }
 
 // confined reports whether the disk's server is confined, and therefore untrusted. Such a server
-// could forge its report of the disk's contents to gain access to other volumes, so the report
-// never changes a record.
+// could lie about the disk's contents to gain access to other volumes. Its report therefore never
+// changes a catalog record.
 func (a adoption) confined() bool { return record.Confined(a.st.Servers.Get(a.serverID)) }
 
 // checkOwner returns an error if another server still uses the disk, or if a confined server is

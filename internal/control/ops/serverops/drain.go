@@ -131,9 +131,9 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	return nil
 }
 
-// refuseDowntime rejects a drain that could never complete, because powering off the server would
-// lose quorum or make data unavailable no matter how long the drain waits. next is the server with
-// its drain set.
+// refuseDowntime rejects a drain that could never complete. That is the case if, even after
+// waiting, powering off the server would lose quorum or make data unavailable. The argument next is
+// the server's record with the drain applied.
 func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
 	drain := next.GetDrain()
 	var lasting []string

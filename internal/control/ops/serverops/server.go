@@ -88,9 +88,9 @@ func PlanServerRemoval(st *catalog.State, txn *catalog.Txn, req *argonv1.RemoveS
 	if err := checkRemovable(st, server, req.GetForce()); err != nil {
 		return err
 	}
-	// A removal is valid only if other servers remain, so two concurrent removals must conflict. To
-	// ensure that, write the record of the oldest remaining server: either both removals write that
-	// record, or one writes it and the other deletes it.
+	// A removal is valid only if other servers remain, so two concurrent removals must conflict.
+	// Each removal therefore writes the record of the oldest remaining server. A concurrent removal
+	// either writes or deletes that same record, which causes the conflict.
 	others := st.Clone()
 	others.Servers.Delete(server.GetMeta().GetId())
 	txn.Delete(server).Put(proto.CloneOf(ops.OldestServer(others)))

@@ -11,7 +11,7 @@ import (
 )
 
 // SetServer changes a server's labels, address or data address. An address change is forwarded to
-// that server, which updates its record once it uses the new address.
+// the affected server. That server updates its own record after it has switched to the new address.
 func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (*argonv1.SetServerResponse, error) {
 	name, address := req.GetName(), req.GetAddress()
 	if len(req.GetLabels())+len(req.GetRemoveLabels()) > 0 && address+req.GetDataAddress() == "" {

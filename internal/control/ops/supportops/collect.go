@@ -141,9 +141,9 @@ func (c Collector) diagnostics(ctx context.Context, req *argonv1.DiagnoseRequest
 }
 
 // archivePath returns the path in the archive for a file that a server sent. Files under records/
-// describe the whole cluster, and go at the top level only if the records flag says that this
-// server was asked for them. The file name is untrusted, so it is cleaned to keep it inside its
-// directory.
+// describe the whole cluster. They go at the top level of the archive only if the records flag is
+// set, which means that they were requested from this server. The file name is untrusted, so it is
+// cleaned to prevent path traversal.
 func archivePath(server, file string, records bool) string {
 	file = strings.ReplaceAll(file, "\x00", "?") // tar cannot encode NUL
 	file = strings.TrimPrefix(path.Clean("/"+file), "/")

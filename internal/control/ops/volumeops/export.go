@@ -216,7 +216,7 @@ func forwardExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeReq
 	return there.Err()
 }
 
-// dataWriter sends the bytes written to it as data messages.
+// dataWriter is an io.Writer that sends each write to the export stream as data messages.
 type dataWriter struct{ to exportStream }
 
 func (w dataWriter) Write(p []byte) (int, error) {

@@ -19,8 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// labelImporting marks a volume that is being imported. labelOrigin, on an imported snapshot,
-// identifies the original snapshot that was exported.
+// The label labelImporting marks a volume that is being imported. The label labelOrigin is set on
+// an imported snapshot, and identifies the snapshot from which it was exported.
 const (
 	labelImporting = "argon/importing"
 	labelOrigin    = "argon/origin"

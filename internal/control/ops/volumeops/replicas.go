@@ -13,8 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file changes the replica count of volumes. Only the desired count is recorded: the controller
-// adds replicas, and removes one only while enough others are in sync.
+// This file changes the replica count of volumes. It only records the desired count. The controller
+// then adds or removes replicas, and removes a replica only while enough other replicas are in
+// sync.
 
 // maxVolumesPerChange is the maximum number of volumes that one request may change, so that the
 // change fits in one catalog transaction.
@@ -92,8 +93,8 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 }
 
 // SetAppReplicas updates the replica counts of an app's existing volumes when the app's spec
-// changes. It applies only the counts that the new spec sets to a different value, so that an
-// unrelated update does not undo `argon volume set`.
+// changes. It applies a count only if the count differs between the old and the new spec. An
+// unrelated update therefore does not undo `argon volume set`.
 func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
 	changed := Drafts{}
 	for _, want := range next.GetSpec().GetVolumes() {

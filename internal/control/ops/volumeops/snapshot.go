@@ -151,8 +151,8 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 }
 
 // requestSnapshots atomically records a pending snapshot for each volume in the request. It returns
-// the snapshot IDs by volume ID. If the run argument is not nil, the snapshots are temporary and
-// belong to the daemon process that it identifies.
+// the snapshot IDs by volume ID. The last argument, if not nil, identifies a daemon process. The
+// snapshots are then temporary and belong to that process.
 func requestSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
 	ids := map[string]uint32{}
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {

@@ -21,13 +21,13 @@ type snapshotSet struct {
 	warnings []string
 }
 
-// takeSnapshots snapshots a volume, or all volumes of a machine with its file systems frozen if
-// possible. If the run argument is not nil, the snapshots are temporary and belong to the daemon
-// process that it identifies.
+// takeSnapshots snapshots one volume, or all volumes of a machine. It freezes the machine's file
+// systems if possible. The last argument, if not nil, identifies a daemon process. The snapshots
+// are then temporary and belong to that process.
 //
-// A snapshot is first recorded as crash-consistent. It is marked as quiesced only after confirming
-// that the file systems stayed frozen until the snapshot was taken. The record therefore never
-// overstates the snapshot's consistency, even if the call is interrupted.
+// A snapshot is first recorded as crash-consistent. It is marked as quiesced only after
+// takeSnapshots has confirmed that the freeze lasted until the snapshot was taken. The catalog
+// therefore never overstates a snapshot's consistency, even if the call is interrupted.
 func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (set snapshotSet, err error) {
 	take := func() (err error) {
 		if set.ids, err = requestSnapshots(ctx, p, req, run); err == nil {

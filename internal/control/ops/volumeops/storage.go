@@ -77,9 +77,9 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 	return requireCapability(v, driver.Of(v).DataDisks, "set placement constraints")
 }
 
-// planStorage changes a volume's placement constraints, and fails if its replicas could not be
-// moved to satisfy them. The volumes derived from it, such as its clones, inherit the change, and
-// their modified records are added to the Drafts argument.
+// planStorage changes a volume's placement constraints. It fails if the volume's replicas could not
+// be moved to satisfy the new constraints. Derived volumes, such as clones, inherit the change.
+// Their modified records are added to the Drafts argument.
 func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, others Drafts) error {
 	was := v.GetStorage().GetServerLabels()
 	if err := SetStorage(st, v, want); err != nil {
@@ -120,10 +120,13 @@ func descendants(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume)
 	return found
 }
 
-// inheritStorage returns the new placement constraints of a derived volume, such as a clone, when
-// its source volume's required server labels change. The two maps hold the source's old and new
-// labels. No label is removed, because it may have been set explicitly on the derived volume. If
-// such a label conflicts with a new label, the second result holds it as key=value.
+// inheritStorage returns the new placement constraints of a derived volume, such as a clone. It is
+// called when the server labels that the source volume requires have changed. The two maps hold the
+// source's old and new labels.
+//
+// No label is removed from the derived volume, because a user may have set the label there
+// explicitly. If such a label conflicts with a new label, the second result holds the conflicting
+// label as key=value.
 func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
 	next = &argonv1.Storage{ServerLabels: map[string]string{}}
 	proto.Merge(next, has)

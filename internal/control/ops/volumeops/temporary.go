@@ -12,13 +12,13 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// This file manages temporary records, which an API call needs only while it runs. The call's
-// handler removes them. Each record holds the run ID of the daemon process that created it, so that
-// the controller can remove the record if that process crashes.
+// This file manages temporary catalog records, such as a snapshot that an API call needs only while
+// the call runs. The call's handler normally removes them. Each such record identifies the daemon
+// process that created it, so that the controller can remove the record if that process crashes.
 
-// CurrentDaemonRun returns the value that identifies this daemon process as the owner of temporary
-// records, such as temporary snapshots. It waits until the server's lease carries this process's
-// run ID, because until then the controller would treat the records as abandoned.
+// CurrentDaemonRun returns the identity of this daemon process, for use as the owner of temporary
+// records such as temporary snapshots. It first waits until the server's lease contains the ID of
+// this process. Before that, the controller would treat the process's records as abandoned.
 func CurrentDaemonRun(ctx context.Context, p *ops.Parts) (*argonv1.DaemonRun, error) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
@@ -74,8 +74,8 @@ func removeTemporarySnapshots(ctx context.Context, p *ops.Parts, ids map[string]
 }
 
 // WithSnapshotKept returns a copy of st in which the named snapshot of v is permanent instead of
-// temporary. Creating a clone rewrites the parent volume's record, so a clone that is planned from
-// the returned state also makes the snapshot permanent in the catalog.
+// temporary. Creating a clone rewrites the parent volume's record. If a clone is planned from the
+// returned state, committing the clone therefore also makes the snapshot permanent.
 func WithSnapshotKept(st *catalog.State, v *argonv1.Volume, name string) *catalog.State {
 	v = proto.CloneOf(v)
 	s := snapshotOf(v, name)

@@ -74,8 +74,8 @@ type CreateOptions struct {
 	Image            string
 	Parent, Snapshot string
 	labels           map[string]string
-	// trust records that the operator allows servers to mount the clone for containers. Untrusted
-	// is set if an import or a machine is about to write to the volume.
+	// The trust field is set if the operator allows servers to mount the clone for containers. The
+	// Untrusted field is set if an import or a machine is about to write to the volume.
 	trust, Untrusted bool
 	protected        bool
 	// Flatten makes a clone copy its base in the background.

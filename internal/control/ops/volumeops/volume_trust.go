@@ -22,9 +22,9 @@ func (s Volumes) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeReques
 	return &argonv1.TrustVolumeResponse{Volume: view}, nil
 }
 
-// planTrust marks v as trusted, which records the operator's consent for servers to mount it for
-// containers. It fails while a machine or a client has write access, because the consent would then
-// cover content that has not been written yet.
+// planTrust marks v as trusted, which means that the operator allows servers to mount v for
+// containers. It fails while a machine or a client can write to v, because the operator cannot
+// vouch for data that has not been written yet.
 func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	is := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}
 	for _, m := range []*argonv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
@@ -57,9 +57,9 @@ func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, e
 	return argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED, nil
 }
 
-// distrust marks a volume as untrusted before an import or a client writes to it, so that servers
-// do not mount it for containers. The caller must already have attached the volume with Connect,
-// which makes TrustVolume fail until the writer is done.
+// distrust marks a volume as untrusted, so that servers do not mount it for containers. It is
+// called before an import or a client writes to the volume. The caller must already have attached
+// the volume with Connect. That attachment makes TrustVolume fail until the writing is done.
 func distrust(ctx context.Context, p *ops.Parts, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()

@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 )
 
-// WatchVolume streams a volume's view whenever it changes.
+// WatchVolume streams a volume, as the API presents it, each time the volume changes.
 func (s Volumes) WatchVolume(ctx context.Context, req *argonv1.WatchVolumeRequest, stream ops.Sender[argonv1.WatchVolumeResponse]) error {
 	return ops.Watch(ctx, s.Parts, func(st *catalog.State) (*argonv1.VolumeView, error) {
 		v, ok := ops.ByName(&st.Volumes, req.GetName())

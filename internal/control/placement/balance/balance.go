@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// MinWorth is the threshold for a move's worth, which is its gain divided by its size (see the
-	// package comment). It is expressed as a fraction of a server's capacity. A move is made only
-	// if the source's utilization before the move exceeds the target's utilization after the move
-	// by more than MinWorth.
+	// MinWorth is the minimum benefit that justifies a move, as a fraction of a server's capacity.
+	// A move is made only if the source server's utilization before the move exceeds the target
+	// server's utilization after the move by more than MinWorth. See the package comment for how a
+	// move's benefit (Move.Worth) is computed.
 	MinWorth = 0.05
 	// localityWorth is the bonus added to a move's score (Move.Worth) if the move puts a machine on
 	// the same server as its volumes.
@@ -71,10 +71,10 @@ func Find(l *placement.Ledger, o Options) []Move {
 	return moves[0]
 }
 
-// Forecast runs Find once for each of the given Options, each of which allows more workloads to
-// move than the one before. Each round assumes that the moves of the earlier rounds were made, so a
-// later round cannot displace their moves. scores holds the cluster's imbalance (see Score) after
-// each round.
+// Forecast runs one round of Find for each of the given Options. Each Options value allows more
+// workloads to move than the previous one. Each round assumes that the moves of earlier rounds were
+// made, so it cannot replace those moves. The scores result holds the cluster's imbalance (see
+// Score) after each round.
 func Forecast(l *placement.Ledger, most int, rounds ...Options) (found [][]Move, scores []float64) {
 	b := newBalance(l, Options{})
 	for _, o := range rounds {
@@ -97,17 +97,18 @@ type balance struct {
 	// recounted marks the servers whose utilization has been recomputed from their currently
 	// assigned machines; see recount.
 	recounted []bool
-	// work and usage cache the results of workOf and usageOf.
+	// The work field caches the number of CPUs that each machine keeps busy (workOf). The usage
+	// field caches each machine's measured usage (usageOf).
 	work    map[string]float64
 	usage   map[string]*argonv1.WorkloadUsage
 	traffic *Traffic
 	// barred caches, for each source zone, the indexes of the servers that cannot be the target of
 	// a move from that zone now.
 	barred map[string][]int
-	// planned is the set of keys that are excluded from further moves. It holds the ID of each
-	// object for which a move was found; for an app instance, that is the app's ID. It also holds
-	// the affinity and anti-affinity keys of migrating machines, because the ledger does not
-	// reflect their new locations yet.
+	// planned holds the keys of the objects that must not move again in this search. Once a move is
+	// found for an object, the object's ID is added; for an app instance, the app's ID is added
+	// instead. The set also holds the affinity and anti-affinity keys of migrating machines,
+	// because the ledger does not show their new locations yet.
 	planned map[string]bool
 	// zones caches the result of openZones.
 	zones []string
@@ -117,7 +118,7 @@ type balance struct {
 	lowest share
 }
 
-// share holds a fraction of a server for each kind of resource.
+// share holds, for each kind of resource, a fraction of a server's capacity.
 type share [kinds]float64
 
 func (s share) sum() (all float64) {
@@ -193,8 +194,9 @@ func sharesOf(l *placement.Load) share {
 	return share{l.CPUs, l.Busy, l.Memory, l.Resident, l.Network, l.Disk, l.Promised}
 }
 
-// workOf returns the number of CPUs that a machine keeps busy. If that has not been measured yet,
-// it apportions the server's load by vCPUs.
+// workOf returns the number of CPUs that a machine keeps busy. If the machine has not been measured
+// yet, workOf estimates the number by dividing the server's load among its machines in proportion
+// to their vCPUs.
 func (b *balance) workOf(m *argonv1.Machine) float64 {
 	id := m.GetMeta().GetId()
 	if w, known := b.work[id]; known {

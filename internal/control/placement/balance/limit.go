@@ -115,13 +115,13 @@ func (b *balance) blockedTargets(sender string) []int {
 	return b.barred[from]
 }
 
-// Pace limits the average rate at which data moves to each server. After a move, the next move to
-// the same server is delayed by the time that copying the first move's data would take at the rate
-// limit. The zero value is ready to use.
+// Pace limits the average rate at which data moves to each server. Each move delays the next move
+// to the same server. The delay is the size of the moved data divided by the rate limit. The zero
+// value is ready to use.
 type Pace struct {
-	// ahead holds, for each server, the bytes that it had been sent in excess of the rate limit as
-	// of the last update (the at field). It stores bytes instead of durations, so that a new rate
-	// takes effect immediately.
+	// ahead holds, for each server, the number of bytes sent to the server in excess of the rate
+	// limit. The values are as of the time in the at field. They are bytes instead of durations, so
+	// that a new rate limit takes effect immediately.
 	ahead map[string]float64
 	at    time.Time
 }

@@ -62,9 +62,9 @@ func TestLeftAtASetRate(t *testing.T) {
 	}
 }
 
-// TestSearchResumes checks that each search step examines only some servers and that the next step
-// continues where it stopped. Otherwise many full servers without movable workloads would keep the
-// search from reaching a server that has some.
+// TestSearchResumes checks that each search step examines only some servers, and that the next step
+// continues where the previous step stopped. Otherwise, the search could spend every step on full
+// servers whose workloads cannot move, and never reach a server with movable workloads.
 func TestSearchResumes(t *testing.T) {
 	w := newTestCluster()
 	const servers, each = 500, 10

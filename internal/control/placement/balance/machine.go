@@ -32,9 +32,9 @@ func (b *balance) machines(from string) (found []moveCandidate) {
 	return found
 }
 
-// unitOf returns the key that is used to allow only one move at a time. For an app instance the key
-// is the app's ID, because the app may be able to spare only one instance. For any other machine it
-// is the machine's ID.
+// unitOf returns a key that groups machines, so that only one machine per key moves at a time. For
+// an app instance the key is the app's ID, because the app might tolerate only one unavailable
+// instance. For any other machine the key is the machine's ID.
 func unitOf(m *argonv1.Machine) string {
 	return cmp.Or(m.GetInstanceOf().GetAppId(), m.GetMeta().GetId())
 }

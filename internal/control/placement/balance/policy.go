@@ -131,7 +131,8 @@ func Advancing(st *catalog.State, now time.Time) int {
 	}))
 }
 
-// HoldProposed is the hold reason of every machine while the cluster's setting only proposes moves.
+// HoldProposed is the reason that HoldReason gives for not moving a machine when the cluster is
+// configured to propose moves without performing them.
 const HoldProposed = "moves of running machines are only proposed"
 
 // HoldReason returns a one-line reason why a machine may not be moved automatically now, or "" if

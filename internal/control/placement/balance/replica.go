@@ -48,8 +48,9 @@ func (b *balance) immovable(v *argonv1.Volume, r *argonv1.Replica) bool {
 		lineage.ParentNeeded(b.st, v.GetMeta().GetId(), r)
 }
 
-// bestReplicaMove returns the best move for one replica: to the server where a new replica would be
-// placed, or to the server that runs its machine, provided that zone diversity does not decrease.
+// bestReplicaMove returns the best move for one replica. It considers two targets: the server where
+// a new replica would be placed, and the server that runs the volume's machine. The move must not
+// reduce zone diversity.
 func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
 	if b.immovable(v, r) {
 		return best, false
@@ -91,9 +92,9 @@ func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to strin
 	return worth
 }
 
-// moreCrowded reports whether moving a replica to the target server would reduce zone diversity, by
-// putting it topologically closer to the servers of the other replicas than it is on the source
-// server.
+// moreCrowded reports whether moving a replica would reduce zone diversity. That is the case if the
+// target server is closer in the zone hierarchy to the volume's other replicas than the source
+// server is.
 func (b *balance) moreCrowded(to, from string, others []string) bool {
 	var zones []string
 	for _, id := range others {
@@ -102,8 +103,8 @@ func (b *balance) moreCrowded(to, from string, others []string) bool {
 	return record.Crowding(b.zone(to), zones) > record.Crowding(b.zone(from), zones)
 }
 
-// localityGain returns the data locality bonus for moving a replica of the volume to the servers
-// that run the volume's machines. The bonus is divided by the size of the move, as for Move.Worth.
+// localityGain returns the data locality bonus for moving a replica to a server on which a machine
+// uses the volume. Like Move.Worth, the bonus is relative to the size of the move.
 func (b *balance) localityGain(v *argonv1.Volume) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if on := m.GetAssignment().GetServerId(); on != "" && !slices.Contains(record.ReplicaServers(v), on) {

@@ -33,8 +33,8 @@ type Search struct {
 	// that server's candidate moves that were already evaluated.
 	at    string
 	tried int
-	// changed is set if anything has moved since the search began, so that skipped candidates may
-	// now be worthwhile.
+	// changed is set if anything has moved since the search began. Moves that the search skipped
+	// earlier may then have become worthwhile.
 	changed bool
 }
 
@@ -124,9 +124,9 @@ func (b *balance) best(s *Search, from string, effort int) (best Move, found boo
 	return best, found
 }
 
-// fullness returns how much fuller each server is than the emptiest one, in the resource where the
-// difference is largest. The value is negative if nothing may leave the server. It also updates
-// b.lowest.
+// fullness returns, for each server, how far its utilization exceeds that of the emptiest server.
+// It uses the resource with the largest difference. The value is negative for a server from which
+// nothing is allowed to move. fullness also updates b.lowest.
 func (b *balance) fullness() []float64 {
 	b.spent += len(b.loads)
 	fullness := make([]float64, len(b.loads))

@@ -26,10 +26,10 @@ func (b *balance) usageOf(m *argonv1.Machine) *argonv1.WorkloadUsage {
 	return nil
 }
 
-// recount returns a server's utilization, computed from the machines that are assigned to it now.
-// The server's last usage report may be stale: it would still show the server as overloaded after a
-// busy machine had left, and more machines would be moved away. recount is too expensive to run for
-// all servers.
+// recount computes a server's utilization from the machines that are assigned to the server now.
+// The server's last usage report may still include a busy machine that has left. Relying on that
+// report would move more machines away than necessary. recount is too expensive to run for all
+// servers.
 func (b *balance) recount(serverID string) share {
 	i := b.indexByID[serverID]
 	if l := &b.loads[i]; !b.recounted[i] {

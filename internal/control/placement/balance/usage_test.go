@@ -37,8 +37,9 @@ func TestMeasuredUsageCounts(t *testing.T) {
 	}
 }
 
-// Among otherwise equal machines, the machine with the lowest write rate moves, and likewise for
-// replicas. A machine or replica does not move if it is written faster than it can be copied.
+// Among otherwise equal machines, rebalancing moves the machine with the lowest write rate. The
+// same applies to replicas. A machine or replica is not moved if its data changes faster than the
+// data can be copied.
 func TestWritesCost(t *testing.T) {
 	for want, rates := range map[string][]uint64{"2": {2e8, 3e8, 1e8, 2e8}, "": {1e9, 1e9, 1e9, 1e9}} {
 		w := newTestCluster()

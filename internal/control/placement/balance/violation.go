@@ -18,8 +18,9 @@ const (
 	// Without it, a rack with a single server would receive a replica of every volume until its
 	// disk was full.
 	zoneFillLimit = 0.8
-	// maxSubzones is the number of subzones compared within each zone. Three are enough: a volume
-	// has at most two other replicas, so at least one of any three subzones holds no replica of it.
+	// maxSubzones is the number of subzones compared within each zone. Three are enough to find a
+	// subzone without a replica of the volume, because a replica that moves leaves at most two
+	// other replicas.
 	maxSubzones = 3
 )
 
@@ -42,8 +43,8 @@ func (b *balance) canSpread(v *argonv1.Volume, from string) bool {
 	})
 }
 
-// openZones returns a subset of the zones that accept replicas, large enough to include the best
-// zone for any volume.
+// openZones returns some of the zones that accept replicas. It returns enough of them that the best
+// zone for any volume is included.
 func (b *balance) openZones() []string {
 	if b.zones != nil {
 		return b.zones

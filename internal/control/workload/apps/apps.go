@@ -32,10 +32,11 @@ type Slot struct {
 	ServerID string
 }
 
-// Slots returns one Slot for each instance that the app should have, sorted by instance number. If
-// the app runs on every server, existing instances keep their numbers, and a server without an
-// instance gets the lowest free number. Numbers whose local volumes are on another server are
-// skipped, so that a server that comes back can reuse its volumes.
+// Slots returns one Slot for each instance that the app should have, sorted by instance number.
+//
+// If the app runs on every server, existing instances keep their numbers, and a server without an
+// instance gets the lowest free number. A number is skipped if that instance's local volumes are on
+// another server. The other server can then reuse those volumes when it comes back.
 func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	if !g.GetSpec().GetEverywhere() {
 		list := make([]Slot, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
@@ -181,8 +182,8 @@ func MountOf(v *argonv1.AppVolume) *argonv1.Mount {
 	return &argonv1.Mount{Path: v.GetPath(), ReadOnly: v.GetReadOnly(), FileSystem: v.GetFileSystem()}
 }
 
-// assignAddresses gives an instance's interface an address in each of its network's subnets in
-// which it has none.
+// assignAddresses allocates the missing IP addresses of an instance's interface, so that the
+// interface has one address in each subnet of its network.
 func assignAddresses(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkInterface) error {
 	n := st.Networks.Get(i.GetNetworkId())
 	if n == nil {

@@ -63,9 +63,9 @@ func schedule(at, zone string) (cron.Schedule, error) {
 	return in, nil
 }
 
-// zonedSchedule evaluates a schedule in a time zone. At a daylight saving time change, a scheduled
-// time in the skipped hour does not fire, and one in the repeated hour fires at its first
-// occurrence.
+// zonedSchedule evaluates a schedule in a time zone. If a daylight saving change skips a scheduled
+// time, the job does not run at that time. If the change repeats a scheduled time, the job runs
+// only at the first occurrence.
 type zonedSchedule struct {
 	cron.Schedule
 	location *time.Location

@@ -18,8 +18,8 @@ func AccountOn(st *catalog.State, instanceID, serverID string) string {
 }
 
 // GroupMembers returns the sorted names of the other apps in the given app's messaging group. An
-// app is a member if the group is named in its spec, in any of its instances, or in the spec that a
-// rollback would restore.
+// app belongs to the group if its current spec, one of its instances, or the spec that a rollback
+// would restore names the group.
 func GroupMembers(st *catalog.State, owner string) (names []string) {
 	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
 	for g := range st.Apps.Values() {

@@ -60,7 +60,8 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
 	}
 	choose := func() ([]string, error) {
-		// Unlike a disk, the volume fills up immediately, so require its full size.
+		// Unlike a disk, a checkpoint's memory volume fills up immediately, so require free space
+		// for its full size.
 		return placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: v.GetStorage()})
 	}
 	if err := driver.For(v).Place(v, choose, now); err != nil {

@@ -14,10 +14,10 @@ import (
 // This file assigns default MAC and IP addresses to network interfaces.
 
 // Interfaces returns the requested interfaces with their MAC addresses filled in. The second list
-// holds the machine's existing interfaces. A requested interface without a MAC address inherits the
-// address of the existing interface at the same index, or else gets an address derived
-// deterministically from the machine ID. The MAC addresses in the trailing arguments are in use
-// elsewhere and are never assigned.
+// holds the machine's existing interfaces. If a requested interface has no MAC address, it inherits
+// the address of the existing interface at the same index. If there is no such interface, the
+// address is derived from the machine ID. The trailing arguments list MAC addresses that are in use
+// elsewhere and must not be assigned.
 func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy ...string) []*argonv1.NetworkInterface {
 	taken := map[string]bool{"": true}
 	for _, mac := range busy {
@@ -50,9 +50,9 @@ func derivedMAC(machineID string, place int) string {
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])
 }
 
-// FreeAddress returns a free address in a network's subnet for a machine. The result is the same
-// each time unless another machine has taken it. It returns ipam.ErrExhausted if no address is
-// free.
+// FreeAddress returns a free IP address for a machine in a network's subnet. Repeated calls return
+// the same address, unless another machine has taken that address. It returns ipam.ErrExhausted if
+// no address is free.
 func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, machineID string) (netip.Addr, error) {
 	taken := func(a netip.Addr) bool {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {

@@ -52,8 +52,8 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 }
 
 // requiredCPULevel returns the x86-64 microarchitecture level that a server must support if the
-// machine boots now. On a server with a lower level, the guest would see fewer CPU features than
-// its record states, and would see a different CPU after a migration.
+// machine boots now. On a server with a lower level, the guest would have fewer CPU features than
+// the machine's record states. The guest's CPU would then change after a migration.
 func requiredCPULevel(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 	p := record.ConfiguredCPULevel(st.Cluster.GetSettings())
 	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || record.IsContainer(m) || m.GetRun().GetResume() != nil ||

@@ -12,7 +12,7 @@ import (
 
 const gib = 1 << 30
 
-// fixture is the cluster state for a test. Names double as IDs.
+// fixture is the cluster state for a test. Each object's name is also its ID.
 type fixture struct{ *catalog.State }
 
 // newFixture returns a cluster with the given live servers.
@@ -117,8 +117,8 @@ func TestOnlyDesiredVolumesPinMachine(t *testing.T) {
 	}
 }
 
-// A machine that resumes from a checkpoint is placed where its memory is usable, and on the
-// requested server if that is alive.
+// A machine that resumes from a checkpoint is placed on a server that can load its saved memory. If
+// a server was requested and is alive, the machine is placed there.
 func TestPlaceToResume(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	for _, name := range []string{"b", "c"} {
@@ -180,8 +180,8 @@ func TestPlaceRequiresTPM(t *testing.T) {
 	refused(t, CanReceive(f.Relink(), m, "a"), "install swtpm")
 }
 
-// A machine boots only on servers with the CPU level that the settings guarantee, and migrates only
-// to servers with the level at which it booted.
+// A machine boots only on servers that have the CPU level guaranteed by the cluster's settings. It
+// migrates only to servers that support the CPU level with which it booted.
 func TestPlaceRequiresCPULevel(t *testing.T) {
 	const kvm, v2, v3 = argonv1.Acceleration_ACCELERATION_KVM, argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3
 	for name, set := range map[string]*argonv1.Settings{"level": {CpuLevel: v3}, "model": {CpuModel: "EPYC-Rome"}} {

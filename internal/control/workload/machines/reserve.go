@@ -85,8 +85,8 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 	return r
 }
 
-// oneMore reports whether the cluster can absorb one more simultaneous server failure than r
-// already records. If it can, oneMore increments the count in r.
+// oneMore reports whether the cluster can tolerate n+1 simultaneous server failures, where n is the
+// count recorded in r. If so, oneMore increments that count.
 func (t *reserve) oneMore(r *argonv1.SpareCapacity, servers [][]string) bool {
 	n := int(r.GetServers()) + 1
 	if n >= len(servers) {

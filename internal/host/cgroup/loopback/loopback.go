@@ -91,9 +91,9 @@ func onlyIn(network uint64) asm.Instructions {
 	}
 }
 
-// attach loads an eBPF program and attaches it to the cgroup. This replaces any program that an
-// earlier daemon attached, because without attach flags a cgroup has only one program per attach
-// type.
+// attach loads an eBPF program and attaches it to the cgroup. The new program replaces any program
+// that an earlier daemon attached. No attach flags are passed, so the kernel keeps only one program
+// per attach type.
 func attach(group *os.File, at ebpf.AttachType, code asm.Instructions) error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Name: "argon_loopback", Type: ebpf.CGroupSockAddr, AttachType: at, Instructions: code, License: "Apache-2.0",
@@ -151,8 +151,9 @@ func checkIPv4() asm.Instructions {
 	}, checkPort()...)
 }
 
-// refuseIPv6 rejects ::1 except for DNS, and the rest of ::/96, including ::, which Linux treats as
-// local. It applies the rules of refuseIPv4 to IPv4-mapped addresses.
+// refuseIPv6 returns an eBPF program that rejects the addresses in ::/96, except for DNS on ::1.
+// That range includes the unspecified address (::), which Linux treats as local. For IPv4-mapped
+// addresses, the program applies the rules of refuseIPv4.
 func refuseIPv6(ports Ports) asm.Instructions {
 	code := append(refusePorts(ports),
 		asm.LoadMem(asm.R2, asm.R1, offsetIPv6, asm.Word).WithSymbol("address"),

@@ -49,9 +49,9 @@ func open(t *testing.T) *cgroup.Tree {
 	return tree
 }
 
-// Processes in the cgroup cannot reach Argon's ports or any loopback port except DNS, regardless of
-// how the address is written. They can reach everything else. This also holds for processes that
-// were already running, and for any UID. Processes outside the cgroup are unaffected.
+// Processes in the cgroup cannot reach Argon's ports, or any loopback port except DNS, regardless
+// of how the address is written. They can reach everything else. The filter applies to every UID,
+// and also to processes that were already running. Processes outside the cgroup are unaffected.
 func TestBlock(t *testing.T) {
 	tree := open(t)
 	if os.Geteuid() != 0 {

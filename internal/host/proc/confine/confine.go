@@ -39,10 +39,10 @@ const (
 	userBits  = 24
 )
 
-// Find determines whether guests can run as separate Unix users. It makes the given parent
-// directories traversable, but not listable, for those users. The error argument explains why the
-// process that starts the guests cannot switch users, and is nil if it can. runDir contains the
-// guests' directories.
+// Find determines whether guests can run as separate Unix users. It lets those users traverse, but
+// not list, the given parent directories. The first argument is nil if the process that starts the
+// guests can switch users, and otherwise explains why it cannot. runDir contains the guests'
+// directories.
 func Find(unable error, runDir string, parents ...string) (Users, error) {
 	switch {
 	case os.Geteuid() != 0:

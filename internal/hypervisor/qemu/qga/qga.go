@@ -38,7 +38,7 @@ type Error struct {
 	Desc  string `json:"desc"`
 }
 
-// Error returns the guest-controlled description, truncated.
+// Error returns the error description, which is truncated because the guest controls its content.
 func (e *Error) Error() string { return fmt.Sprintf("%.256s", e.Desc) }
 
 // Client is a connection to a guest agent. It runs one command at a time.

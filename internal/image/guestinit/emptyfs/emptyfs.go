@@ -1,8 +1,8 @@
-// Package emptyfs packs empty file systems and writes them to blank disks, because a machine that
-// runs an app has no mkfs.
+// Package emptyfs stores empty file systems in a compact form, called a pack, and writes them to
+// blank disks. It exists because a machine that runs an app has no mkfs.
 //
-// It defines the pack format, in which a 1 TiB file system takes a few kilobytes. The file systems
-// are created by image/bootdisk, and grown and mounted by guestinit.
+// In the pack format, a 1 TiB file system takes a few kilobytes. Package image/bootdisk creates the
+// file systems, and guestinit grows and mounts them.
 package emptyfs
 
 import (
@@ -60,7 +60,8 @@ func Pack(f *os.File) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// Unpack writes a pack to a blank disk. If it is interrupted, the disk still counts as blank.
+// Unpack writes a packed file system (the output of Pack) to a blank disk. If Unpack is
+// interrupted, the disk still counts as blank.
 func Unpack(pack []byte, disk *os.File) error {
 	r, err := gzip.NewReader(bytes.NewReader(pack))
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Unpack writes a complete file system to a blank disk. A truncated pack leaves the disk blank, so
-// that it is formatted again.
+// Unpack writes a complete file system to a blank disk. If the packed file system is truncated, the
+// disk stays blank, so that it is formatted again.
 func TestPack(t *testing.T) {
 	open := func(name string, size int64) *os.File {
 		t.Helper()

@@ -87,7 +87,8 @@ func mergeEnv(lists ...[]string) []string {
 	return all
 }
 
-// userDataHeader starts user data that holds a Config. cloud-init ignores such data.
+// userDataHeader is the first line of cloud-init user data that holds a Config. cloud-init itself
+// ignores user data that starts with this line.
 const userDataHeader = "#argon-program\n"
 
 // UserData encodes the configuration as cloud-init user data.

@@ -30,8 +30,8 @@ func TestWith(t *testing.T) {
 	}
 }
 
-// A configuration round-trips through user data, and cloud-init's own user data yields an empty
-// one.
+// A Config survives encoding to user data and decoding again. User data that is meant for
+// cloud-init itself decodes to an empty Config.
 func TestUserData(t *testing.T) {
 	want := initconfig.Config{Arguments: []string{"a b", "ü\n"}, Env: []string{"X=#cloud-config"}}
 	data, err := want.UserData()

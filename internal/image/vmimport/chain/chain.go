@@ -75,9 +75,9 @@ func (all Files) Find(name string, by *File) (*File, error) {
 	return nil, fmt.Errorf("%s needs %.200q, but several files have that name: put the right one at that path", by.Name(), name)
 }
 
-// claim records that a reference to the given path resolved to f. It returns an error if a
-// different path with the same base name has already resolved to f, because the two paths then
-// refer to different disks.
+// claim records that f is the file that was chosen for a path referenced by another image file. It
+// returns an error if f has already been chosen for a different path with the same base name. Two
+// different paths refer to different disks, so f cannot stand for both.
 func (f *File) claim(meant string) error {
 	if f.referencedAs = cmp.Or(f.referencedAs, meant); f.referencedAs != meant {
 		return fmt.Errorf("two disks are named %s (%.200q and %.200q): supply both at those paths", f.Name(), f.referencedAs, meant)
@@ -108,9 +108,9 @@ func (d *Disk) Uses(f *File) bool {
 	return d != nil && (d.File == f || d.parent.Uses(f) || slices.ContainsFunc(d.extents, func(p extent) bool { return p.file == f }))
 }
 
-// Disks groups the files into disks. The known argument lists the disks that have already been
-// identified. Disks returns those first, followed in order by the disks that it assembles from the
-// remaining files. Every file must belong to one of the disks.
+// Disks groups the files into disks. Its argument lists the disks that have already been
+// identified, and these come first in the result. They are followed, in order, by the disks
+// assembled from the remaining files. Every file must belong to one of the disks.
 func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 	found, failed := make([]*Disk, len(all)), make([]error, len(all))
 	for i, f := range all {

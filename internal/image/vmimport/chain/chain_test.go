@@ -57,7 +57,8 @@ func flatten(t *testing.T, dir, given string) error {
 	return disks[0].Flatten(t.Context(), to)
 }
 
-// These scripts create the input files, and "want" with the content that QEMU reads from them.
+// These shell scripts create the input files. They also create a file named "want", which holds the
+// disk content that QEMU reads from the input files.
 const (
 	random = "head -c 3M /dev/urandom >raw; cp raw want; "
 	qcow2s = random + `qemu-img create -f qcow2 -b "$PWD/raw" -F raw mid; qemu-io -c 'write -P 1 4k 1M' mid
@@ -104,8 +105,8 @@ func TestFlatten(t *testing.T) {
 	}
 }
 
-// QEMU cannot create a differencing VHD, so the test converts a dynamic one according to the
-// specification.
+// QEMU cannot create a differencing VHD, so the test builds one by modifying a dynamic VHD
+// according to the VHD specification.
 func TestDifferencingVHD(t *testing.T) {
 	dir := sh(t, t.TempDir(), vpc+`qemu-img convert -O vpc -o force_size raw stranger
 qemu-img create -f vpc -o force_size top 3M; qemu-io -c 'write -P 7 0 2M' top
@@ -128,7 +129,7 @@ qemu-io -f raw -c 'write -P 7 512 512' -c 'write -P 7 1M 512' want`)
 	}
 }
 
-// No input file is dropped without an error.
+// Disks must either use every input file or return an error.
 func FuzzDisks(f *testing.F) {
 	dir := sh(f, f.TempDir(), `qemu-img create -f qcow2 -o cluster_size=512 -u -b d-flat.vmdk -F raw q 4k
 qemu-img create -f vmdk -o subformat=monolithicFlat d.vmdk 4k; qemu-img create -f vpc v 1M`)

@@ -48,7 +48,7 @@ func (d *Disk) Flatten(ctx context.Context, to *os.File) error {
 	return nil
 }
 
-// files returns the disk's file, its extents and those of its parents.
+// files returns the image file and the extent files of the disk and of each of its parents.
 func (d *Disk) files() (list []*File) {
 	for ; d != nil; d = d.parent {
 		list = append(list, d.File)
@@ -123,7 +123,8 @@ func (n node) name() string {
 	return "json:" + string(text)
 }
 
-// node describes a disk and its parents, and refuses truncated files, which QEMU pads with zeros.
+// node returns the QEMU block node that describes a disk and its parents. It rejects truncated
+// files, because QEMU would pad them with zeros.
 func (c *converter) node(ctx context.Context, d *Disk) (n node, err error) {
 	file := node{"driver": "file", "filename": c.paths[d.File]}
 	if about, err := os.Stat(c.paths[d.File]); err == nil && about.Mode()&os.ModeDevice != 0 {

@@ -10,8 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-// This file reads VHD directly, because QEMU treats a differencing VHD as a complete disk. See
-// Microsoft's "Virtual Hard Disk Image Format Specification", 1.0.
+// The code in this file reads the VHD format without QEMU, because QEMU treats a differencing VHD
+// as a complete disk. See Microsoft's "Virtual Hard Disk Image Format Specification", 1.0.
 
 const (
 	vhdMagic = "conectix"

@@ -107,8 +107,9 @@ func (p extent) check() error {
 	return nil
 }
 
-// vmdkPath returns the file that QEMU should open for a VMDK. A descriptor is regenerated under
-// c.dir so that it references only the supplied files.
+// vmdkPath returns the path of the file that QEMU should open for a VMDK. If the VMDK is a
+// descriptor file, vmdkPath writes a new descriptor under c.dir that references only the files that
+// the user supplied.
 func (c *converter) vmdkPath(d *Disk) (string, error) {
 	if d.extents == nil {
 		return c.paths[d.File], extent{file: d.File}.check()

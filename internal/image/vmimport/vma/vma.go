@@ -118,9 +118,9 @@ func readFull(from io.Reader, b []byte) error {
 	return err
 }
 
-// Extract writes the data of the archive's devices. It fails unless every cluster of every device
-// appears exactly once. The archive has no end marker, so this check is also how truncation is
-// detected.
+// Extract writes the data of each disk in the archive to that disk's Device.To. It fails unless
+// every cluster of every disk appears exactly once. This check also detects truncation, because the
+// archive has no end marker.
 func (a *Archive) Extract(ctx context.Context) error {
 	head, buffer := make([]byte, extentHead), make([]byte, block)
 	for ctx.Err() == nil {

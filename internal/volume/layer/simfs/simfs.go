@@ -1,8 +1,8 @@
-// Package simfs is a deterministic, in-memory file system for simulations that loses data like a
-// real one. A crash drops unsynced data entirely, partly or with torn pages. A failed fsync loses
-// data permanently, even though reads still return it.
+// Package simfs is a deterministic, in-memory file system for simulations. It loses data in the
+// same ways as a real file system. A crash can drop all or part of the unsynced data, and can leave
+// torn pages. A failed fsync loses data permanently, even though reads still return that data.
 //
-// It implements layer.FS and its faults, and knows nothing about the stored content.
+// The package implements layer.FS with fault injection, and knows nothing about the stored content.
 package simfs
 
 import (
@@ -24,7 +24,7 @@ const (
 )
 
 // FS is a simulated file system. Its file and directory operations are safe for concurrent use, but
-// its fault fields are not.
+// the fields that inject faults are not.
 type FS struct {
 	mu   sync.Mutex
 	rng  *rand.Rand
@@ -32,7 +32,7 @@ type FS struct {
 
 	// Full makes writes to unallocated pages fail.
 	Full bool
-	// FailWrite and FailSync make the next such call fail with EIO.
+	// FailWrite makes the next write fail with EIO. FailSync does the same for the next sync.
 	FailWrite, FailSync bool
 	// Reflinks lets files share blocks.
 	Reflinks bool

@@ -123,8 +123,8 @@ type realtimeFixture struct {
 	records *storetest.Records
 	hosts   []*host
 	primary int // primary is the number of the current attachment.
-	// every returns the current interval between new generations. If it is nil, the constant
-	// rollEvery is used.
+	// The every field is a function that returns the current interval between new generations. If
+	// the field is nil, the constant rollEvery is used.
 	every func() time.Duration
 
 	mu      sync.Mutex
@@ -192,7 +192,7 @@ func (h *host) crash(off time.Duration) {
 	h.start()
 }
 
-// replica returns the record of the host's replica.
+// replica returns the entry for the host's replica in the volume's record.
 func (h *host) replica() *argonv1.Replica {
 	for _, r := range h.records.Volume(volumeID).GetReplicas() {
 		if r.GetServerId() == h.name {

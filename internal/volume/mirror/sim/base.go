@@ -62,8 +62,9 @@ func (w *world) base() layer.BaseRef {
 	return layer.BaseRef{Image: imageID}
 }
 
-// createLateReplica simulates the agent of a server that receives the image later than the others.
-// Its replica has the volume's contents from before the first write.
+// createLateReplica simulates the agent of a server that receives the base image later than the
+// other servers. The agent creates a replica that holds only the volume's initial contents, without
+// any writes.
 func (w *world) createLateReplica() {
 	if w.late == 0 {
 		return

@@ -60,8 +60,8 @@ type clientOp struct {
 	got []value
 	// ignore is set for a read without a response, which carries no information.
 	ignore bool
-	// durable is set only for a flush operation. For each sector, it holds the values that the
-	// sector could have if the flush completed and all servers lost power immediately afterwards.
+	// The durable field is set only for a flush operation. It lists the values that each sector
+	// could hold if all servers lost power immediately after the flush completed.
 	durable []map[value]bool
 }
 
@@ -73,12 +73,12 @@ func (c *Checker) Write(primary, first, count int, v value, fua bool) opID {
 	return c.call(&clientOp{primary: primary, write: true, value: v, first: first, count: count, fua: fua})
 }
 
-// Read records the call of a read.
+// Read records the start of a read.
 func (c *Checker) Read(primary, first, count int) opID {
 	return c.call(&clientOp{primary: primary, first: first, count: count, ignore: true})
 }
 
-// Flush records the call of a flush.
+// Flush records the start of a flush.
 func (c *Checker) Flush(primary int) opID {
 	return c.call(&clientOp{primary: primary, flush: true})
 }
@@ -247,12 +247,12 @@ type pendingOp struct {
 	primary int
 	write   bool
 	value   value
-	// since collects the values that were written to the sector after this operation started. If
-	// the operation is a FUA write, then on its completion these become the values that the sector
-	// can hold after a power failure.
+	// The since field collects the values that were written to the sector after this operation
+	// started. It matters for a FUA write: when that write completes, the collected values become
+	// the ones that the sector can hold after a power failure.
 	since map[value]bool
-	// over is true if the primary that issued the operation has ended. The operation has then
-	// either taken effect already or never will.
+	// The over field is true if the primary that issued the operation has ended. The operation has
+	// then either taken effect already or never will.
 	over bool
 }
 

@@ -61,9 +61,9 @@ func (w *world) scrub() *argonv1.Scrub {
 	return w.catalog.volume.GetScrub()
 }
 
-// rotSnapshot corrupts one byte of snapshot data on the server's disk. The first ID argument
-// selects the snapshot that contains the byte. The second, unless it is 0, selects a snapshot that
-// must not share that byte.
+// rotSnapshot corrupts one byte of snapshot data on the server's disk. The byte belongs to the
+// snapshot whose ID is in the "of" argument. If the "notOf" argument is not 0, the snapshot with
+// that ID does not share the byte.
 func (s *server) rotSnapshot(t *testing.T, of, notOf uint32) {
 	t.Helper()
 	dir := fmt.Sprintf("/volumes/%s/%d", volumeID, s.number)
@@ -166,7 +166,8 @@ func (w *world) detachAndCompare(t *testing.T) {
 }
 
 // TestDamageDoesNotSpread fully resyncs a replica while another replica's snapshot is corrupted.
-// The new replica must get the good data from a third replica, or no data if there is none.
+// The resynced replica must get the good data from a third replica. If there is no third replica,
+// the corrupted data must not be copied.
 func TestDamageDoesNotSpread(t *testing.T) {
 	for _, tt := range []struct {
 		name     string

@@ -19,9 +19,9 @@ func (s *server) siblingDisk() *server {
 	return s.w.servers[2-s.number]
 }
 
-// killDisk makes every read, write and sync fail for a while, provided that another in-sync replica
-// is intact. The replica therefore cannot record the failure on its disk, as it can after
-// breakDisk.
+// killDisk makes every read, write and sync on the disk fail for a while, provided that another
+// in-sync replica is intact. Unlike after breakDisk, the affected replica cannot record the failure
+// on its own disk.
 func (s *server) killDisk() bool {
 	if s.siblingDisk() == nil || !s.up || s.dead || s.diskBroken || !s.w.hasOtherIntactReplica(s) {
 		return false

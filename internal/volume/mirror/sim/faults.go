@@ -169,8 +169,8 @@ func (w *world) deposed(h *primary) bool {
 	return false
 }
 
-// powerLost records that a replica lost its unsynced writes. Once that has happened to every
-// in-sync replica, it notifies the checker.
+// powerLost records that a replica lost its unsynced writes. Once every in-sync replica has lost
+// them, powerLost notifies the consistency checker.
 func (w *world) powerLost(s *server) {
 	s.lostPower = true
 	for _, r := range w.catalog.volume.GetReplicas() {

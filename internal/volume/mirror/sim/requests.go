@@ -20,8 +20,8 @@ const (
 	maxSectors = sectors + 16
 	// maxSnapshots is the maximum number of snapshots of a volume.
 	maxSnapshots = 4
-	// operators is a pseudo primary number. The checker identifies each operation by its primary,
-	// and uses this number for an operator's actions.
+	// The operators constant is a fake primary number. The consistency checker attributes every
+	// operation to a numbered primary, so an operator's actions are attributed to this number.
 	operators = 0
 )
 
@@ -68,8 +68,8 @@ func (w *world) change(what string, change func(*argonv1.Volume)) {
 	w.catalog.alter(change)
 }
 
-// requestRetirement asks a replica to leave the in-sync set and cancels the request after a while.
-// The primary keeps the replica if no other could take over.
+// requestRetirement asks a replica to leave the in-sync set, and cancels the request after a while.
+// The primary keeps the replica in the set if no other replica could take its place.
 func (w *world) requestRetirement() {
 	if w.quiet {
 		return
@@ -111,7 +111,7 @@ func (w *world) deleteSnapshot(id uint32) {
 	})
 }
 
-// requestRollback detaches the volume and requests a rollback once it is unused.
+// requestRollback detaches the volume, and requests a rollback once the volume is unused.
 func (w *world) requestRollback() {
 	w.detach()
 	w.after(w.between(10*time.Millisecond, time.Second), func() {
@@ -176,8 +176,9 @@ func (w *world) onVolumeChange(before, after *argonv1.Volume) {
 	}
 }
 
-// ready checks a snapshot as soon as it is ready. Its contents must equal the volume's at some
-// instant since the request, and must never change.
+// ready checks a snapshot as soon as the snapshot becomes ready. The snapshot must equal the
+// volume's contents at some instant after the snapshot was requested. It must never change
+// afterwards.
 func (w *world) ready(s *argonv1.Snapshot) {
 	w.stats.Snapshots++
 	k := w.kept[s.GetId()]

@@ -43,13 +43,14 @@ type server struct {
 	// lostPower is true if the replica lost unsynced writes and has not rejoined the in-sync set
 	// since.
 	lostPower bool
-	// diskBroken is true if a fault was injected that the replica must detect (I8).
+	// diskBroken is true if the simulation injected a disk fault that the replica must detect (rule
+	// I8).
 	diskBroken bool
-	// dead is true while the disk fails all I/O. refused becomes true once a request has actually
-	// reached the dead disk and failed.
+	// The dead field is true while the disk fails all I/O. The refused field becomes true once a
+	// request has reached the dead disk and failed.
 	dead, refused bool
-	// hangs is true while the disk is unresponsive. waiting holds the requests that have arrived
-	// during the hang.
+	// The hangs field is true while the disk is unresponsive. The waiting field holds the requests
+	// that have arrived during the hang.
 	hangs   bool
 	waiting []func()
 }
@@ -282,8 +283,8 @@ func (h *primary) dialled(c *conn, info wire.Info, err error, again func()) {
 	}
 }
 
-// refused handles a replica that rejected the primary because it is sealed in a higher epoch. It
-// reads the catalog to find out whether the primary has been deposed.
+// The refused method is called when a replica rejects the primary because the replica is sealed in
+// a higher epoch. The method reads the catalog to find out whether a newer primary has taken over.
 func (h *primary) refused(peer uint32, sealed uint64, again func()) {
 	h.w.catalog.get(h.alive, func(v *argonv1.Volume) {
 		h.do(func(now time.Duration) []mirror.Effect {

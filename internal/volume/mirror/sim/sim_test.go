@@ -162,8 +162,9 @@ func TestBrokenRules(t *testing.T) {
 	}
 }
 
-// TestRestoredCatalog restores the catalog to an older state that lists a now stale replica as in
-// sync (I9). The other replicas have seen a higher epoch, so no primary may serve.
+// TestRestoredCatalog restores the catalog from an older state (rule I9). That state lists a
+// replica as in sync although the replica has since become stale. The other replicas have seen a
+// higher epoch than the restored catalog has, so no primary is allowed to serve the volume.
 func TestRestoredCatalog(t *testing.T) {
 	for _, tt := range []struct {
 		name    string

@@ -46,8 +46,8 @@ type Result struct {
 	Promises int
 	// Shed counts the replicas that were dropped from the in-sync set for being slow.
 	Shed int
-	// DiskOnlyFailures counts the replicas that left the set because their disk died while their
-	// server and its other disk kept working.
+	// DiskOnlyFailures counts the replicas that left the in-sync set because their disk died, while
+	// the server and the server's other disk kept working.
 	DiskOnlyFailures int
 }
 
@@ -65,8 +65,9 @@ type world struct {
 	primaries []*primary
 	current   *primary
 	quiet     bool // fault injection has stopped
-	// kept holds the expected contents of the requested snapshots. The checker models a rollback as
-	// writes, and the rollback field holds their IDs while one is in progress.
+	// The kept field holds the expected contents of the requested snapshots. The consistency
+	// checker models a rollback as a series of writes. While a rollback is in progress, the
+	// rollback field holds the IDs of those writes.
 	kept     map[uint32]*savedSnapshot
 	rollback []opID
 	// retireReplicas enables occasional replica retirement.
@@ -75,14 +76,14 @@ type world struct {
 	twoDisks bool
 	// eagerShedding makes primaries treat a slightly delayed replica as slow.
 	eagerShedding bool
-	// based gives the volume a base image.
+	// The based field is true if the volume has a base image.
 	based bool
 	// late is the ID of the replica that is created from the image while the volume is already in
 	// use, or 0 for none.
 	late uint32
 	// corruptionInjected is true if silent corruption has been injected.
 	corruptionInjected bool
-	// uncompacted prevents servers from reclaiming the space of deleted snapshots.
+	// If the uncompacted field is true, servers do not reclaim the space of deleted snapshots.
 	uncompacted bool
 	// think is the client's maximum pause between requests. With a long pause, few regions are
 	// written in each generation.

@@ -1,8 +1,8 @@
 // Package nbdclient implements a pipelined NBD client over a Unix socket. It is used for app
 // volumes, tests and benchmarks.
 //
-// The server must not import anything from this package, so that the two agree only where both
-// follow the protocol specification.
+// The NBD server must not import anything from this package. The client and the server then
+// interoperate only if each follows the protocol specification.
 package nbdclient
 
 import (
@@ -25,7 +25,8 @@ import (
 type Options struct {
 	// Export is the export name. The empty name selects the server's default.
 	Export string
-	// Simple disables structured replies. Client.Status needs them, so it is then unavailable.
+	// Simple disables structured replies. Client.Status needs structured replies, so that method is
+	// unavailable when Simple is true.
 	Simple bool
 	// OldHandshake uses NBD_OPT_EXPORT_NAME alone, which implies Simple.
 	OldHandshake bool
@@ -71,8 +72,8 @@ type Call struct {
 	Extents []Extent
 	// Err is set when the call is done.
 	Err error
-	// Done receives the call when it completes, and must have enough buffer capacity. It may be
-	// nil.
+	// Done is a channel on which the client sends the call once the call has completed. The channel
+	// must have enough buffer capacity. It may be nil.
 	Done chan *Call
 }
 
