@@ -162,3 +162,42 @@ func TestDefaultFailoverPolicy(t *testing.T) {
 		}
 	}
 }
+
+// A machine that was reassigned may run on its former server until its new guest starts.
+func TestFloatingIPWaitsForTakeover(t *testing.T) {
+	w := newFixture(t)
+	w.agents()
+	w.createTestNetworks("web@shop", "db@shop")
+	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "web"))
+	w.markRunning("web", "A")
+	w.loseServer("B")
+	id := catalog.Named(&w.view.State().Machines, "web").GetMeta().GetId()
+	w.must(second(w.store.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+		m.Assignment.FormerServerId = "B"
+		return nil
+	})))
+	move := func() error {
+		return second(call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: "db"}}))
+	}
+	wantError(t, move(), connect.CodeFailedPrecondition, "CONFIRM_OFF server b")
+	w.must(second(call(t, w.servers.ConfirmServerOff, &argonv1.ConfirmServerOffRequest{Name: "b"})))
+	w.must(move())
+	if a := w.view.State().Machines.Get(id).GetAssignment(); a.GetServerId() != "A" {
+		t.Errorf("assignment = %v, want it to remain on A", a)
+	}
+}
+
+func TestAppCannotBecomeSingleton(t *testing.T) {
+	w, _ := fixtureWithApp(t)
+	set := func(singleton bool) error {
+		spec := dbSpec()
+		spec.Singleton = singleton
+		return second(call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}))
+	}
+	w.must(set(false))
+	wantError(t, set(true), connect.CodeFailedPrecondition, "cannot become a singleton")
+	res, err := call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: "db"})
+	if err != nil || res.GetApp().GetApp().GetSpec().GetSingleton() {
+		t.Errorf("rollback = %v, %v; want an app that is not a singleton", res, err)
+	}
+}

@@ -122,6 +122,7 @@ func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, 
 			return reconcile.ErrStale
 		}
 		m.Assignment.ActiveHardware = hardware(m)
+		m.Assignment.FormerServerId = "" // the volumes have been taken over
 		observation{state: stateStarting}.apply(m, l.ServerID, l.Now())
 		return nil
 	})

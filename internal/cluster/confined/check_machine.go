@@ -56,6 +56,9 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if record.Stays(was) || !is.GetAssignment().GetUnfenced() {
 		next.Assignment.Unfenced = is.GetAssignment().GetUnfenced()
 	}
+	if is.GetAssignment().GetFormerServerId() == "" {
+		next.Assignment.FormerServerId = ""
+	}
 	c.run(was, is, next)
 	return errors.Join(
 		c.hardware(was, is, next),

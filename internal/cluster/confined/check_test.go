@@ -282,6 +282,18 @@ func TestMachineTakesOverConfinedMaintenance(t *testing.T) {
 	}
 }
 
+// A confined server clears the former server when it starts a guest, but cannot name one.
+func TestFormerServer(t *testing.T) {
+	for to, allowed := range map[string]bool{"": true, "me": false} {
+		st := fixture()
+		st.Machines.Get("m-me").Assignment.FormerServerId = "other"
+		r := edit(&st.Machines, "m-me", func(m *machine) { m.Assignment.FormerServerId = to })
+		if _, err := checkUpdate(st, "me", []named{r}); (err == nil) != allowed {
+			t.Errorf("former server %q: got %v", to, err)
+		}
+	}
+}
+
 // A confined server can always clear its own unfenced flags, but sets them only if an operator has
 // asked for that.
 func TestUnfencedFlags(t *testing.T) {

@@ -84,7 +84,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 		for _, c := range d.Changes(have) {
 			switch {
 			case under(c.Path, kindNamed(d.Kind).createOnly):
-			case !under(c.Path, kindNamed(d.Kind).changeable):
+			case !under(c.Path, kindNamed(d.Kind).changeable), c.Path == "spec.singleton" && c.To == "true":
 				err = errors.Join(err, fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
 			default:
 				changes = append(changes, c)

@@ -53,7 +53,7 @@ func Progress(st *catalog.State) *argonv1.ShutdownProgress {
 		return cmp.Or(byPriority(a, b), cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()))
 	})
 	if p.Remaining = uint32(len(active)); len(active) > 0 {
-		p.Phase = record.ShutdownStopping // The record may lag behind a server that has just returned.
+		p.Phase = record.ShutdownStopping // A server may have returned after the shutdown was completed.
 	}
 	for _, m := range active[:min(len(active), maxNames)] {
 		p.RemainingNames = append(p.RemainingNames, m.GetMeta().GetName())
@@ -97,6 +97,10 @@ func next(st *catalog.State, waited time.Duration) *argonv1.ClusterShutdown {
 	case all, some && phase == record.ShutdownStopped && waited >= partialRestartDelay:
 		s.Phase = record.ShutdownStarting
 		return s
+	case phase == record.ShutdownStopped:
+		// The record already holds every priority, so a server that returns stops its workloads.
+		// Reopening it would let one workload that never stops keep the shutdown from ending.
+		return s
 	}
 	return nextStopping(st, s, waited)
 }
@@ -128,7 +132,6 @@ func nextStopping(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Dur
 		s.Phase, s.Priority = record.ShutdownStopped, argonv1.Priority_PRIORITY_HIGHEST
 		return s
 	}
-	s.Phase = record.ShutdownStopping
 	var running []*argonv1.Machine
 	for _, m := range active {
 		switch {

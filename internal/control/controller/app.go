@@ -146,9 +146,6 @@ func (p *Planner) syncInstance(g *argonv1.App, m *argonv1.Machine) *argonv1.Mach
 	if next.Meta.Labels = g.GetMeta().GetLabels(); !maps.Equal(m.GetMeta().GetLabels(), next.GetMeta().GetLabels()) {
 		why = "has new labels"
 	}
-	if m.GetInstanceOf().GetConcurrent() && g.GetSpec().GetSingleton() { // fencing must not wait for the rolling update
-		next.InstanceOf.Concurrent, why = false, "is now a singleton"
-	}
 	if m.GetRun().GetDesired() != g.GetDesired() {
 		next.Run.Desired, next.Run.ForceStop = g.GetDesired(), false
 		why = "has new desired state " + record.FormatEnum(g.GetDesired())
@@ -211,6 +208,9 @@ func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem s
 	if hold := machines.HoldOf(p.st, m); hold.MayRun() && !p.onLostServer(m) { // a new spec could lift the hold
 		p.wait()
 		return fmt.Sprintf("instance %d cannot be replaced: %s", m.GetInstanceOf().GetNumber(), hold.Explain(p.st, m))
+	}
+	if !p.onLostServer(m) && p.waitsForPromises(m) { // the new revision may have other volumes
+		return ""
 	}
 	misplaced := p.misplaced(g, m)
 	if misplaced && record.Running(m) {

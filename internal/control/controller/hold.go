@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
@@ -32,6 +33,37 @@ func (p *Planner) hold(m *argonv1.Machine, hold machines.Hold) {
 		events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", reason))
 	}
 	p.putMachine(m, next, "is waiting: "+reason, events...)
+}
+
+// skipsTakeover reports whether a step gives up a machine's latest guest without taking over any of
+// its volumes, so that no replica makes the step wait for its promise.
+func (p *Planner) skipsTakeover(m *argonv1.Machine, step workload.Step) bool {
+	switch step {
+	case workload.Remove, workload.Release:
+		return true
+	case workload.Place, workload.Move:
+		return !machines.KeepsVolume(p.st, m)
+	}
+	return false
+}
+
+// waitsForPromises reports whether a machine may still be running on its replicas' promises, and
+// requeues the current record if so. One lease TTL after the loss of its server, each replica has
+// either stopped promising or lost its own lease.
+func (p *Planner) waitsForPromises(m *argonv1.Machine) bool {
+	id := machines.PromisedServer(p.st, m)
+	if id == "" {
+		return false
+	}
+	if p.lost(id) && machines.HoldOf(p.st, m) != machines.HoldFormer {
+		end := p.seen.Lost[id].Add(leaseTime(p.st))
+		if !p.now.Before(end) {
+			return false
+		}
+		p.at(end)
+	}
+	p.wait()
+	return true
 }
 
 // interrupted reports whether a machine had a guest on a server that is lost, or from which an

@@ -21,8 +21,11 @@ func (f fixture) attachedDisk(name string, replicas ...string) string {
 }
 
 // step plans once, applies the actions, and returns machine m and the reasons of the events.
-func (f fixture) step() (*argonv1.Machine, []string) {
-	actions := f.plan(time.Second)
+func (f fixture) step() (*argonv1.Machine, []string) { return f.stepAfter(leaseTime(f.State)) }
+
+// stepAfter is like step, for servers that were lost the given time ago.
+func (f fixture) stepAfter(lost time.Duration) (*argonv1.Machine, []string) {
+	actions := f.plan(lost)
 	for _, a := range actions {
 		f.carry(a)
 	}
@@ -82,6 +85,59 @@ func TestHold(t *testing.T) {
 	}
 }
 
+// Servers a and b are partitioned together, and a's lease expires first.
+func TestHoldOutlastsReassignment(t *testing.T) {
+	for name, end := range map[string]func(fixture){
+		"former server returns":    func(f fixture) { f.alive("a") },
+		"former server is removed": func(f fixture) { f.Servers.Delete("a") },
+		"replica returns":          func(f fixture) { f.alive("b") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture("a", "b", "c").dead("a")
+			f.Servers.Get("b").Capacity.MemoryBytes = 0
+			f.machine("m", "a", run, running).Spec.VolumeIds = []string{f.attachedDisk("v", "a:in", "b:in")}
+			m, _ := f.stepAfter(time.Millisecond)
+			if a := m.GetAssignment(); a.GetServerId() != "c" || a.GetFormerServerId() != "a" {
+				t.Fatalf("assignment = %v, want an immediate failover from a to c", a)
+			}
+			f.dead("b").Volumes.Get("v").Attachment.ServerId = "c"
+			m.Run.Desired, m.Status.State = remove, argonv1.MachineState_MACHINE_STATE_STOPPED
+			if m, _ = f.stepAfter(time.Minute); m == nil {
+				t.Fatal("machine was removed while it may be running on a")
+			}
+			end(f)
+			if m, _ = f.stepAfter(time.Minute); m != nil {
+				t.Errorf("machine was not removed: %v", m)
+			}
+		})
+	}
+}
+
+// A step that takes no volume over waits until the last promise has expired.
+func TestStepsWithoutTakeoverWaitForPromises(t *testing.T) {
+	for name, change := range map[string]func(fixture, *argonv1.Machine){
+		"stop":   func(_ fixture, m *argonv1.Machine) { m.Run.Desired = stop },
+		"remove": func(_ fixture, m *argonv1.Machine) { m.Run.Desired = remove },
+		"other volumes": func(f fixture, m *argonv1.Machine) {
+			m.Spec.VolumeIds = []string{f.volume("new", 1, "b:in").GetMeta().GetId()}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture("a", "b").dead("a")
+			m := f.machine("m", "a", run, running)
+			m.Spec.VolumeIds = []string{f.attachedDisk("v", "a:in", "b:in")}
+			m.Assignment.ActiveHardware = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "v"}}}
+			change(f, m)
+			if m, _ = f.stepAfter(leaseTime(f.State) - time.Millisecond); m.GetAssignment().GetServerId() != "a" {
+				t.Fatalf("machine was released early: %v", m)
+			}
+			if m, _ = f.step(); m.GetAssignment().GetServerId() == "a" {
+				t.Errorf("machine was not released: %v", m)
+			}
+		})
+	}
+}
+
 // A held machine may still be running, so it reverts to its checkpoint only after its release.
 func TestReleasedMachineAppliesItsFailoverPolicy(t *testing.T) {
 	f := newFixture("a", "b").dead("a")
@@ -118,9 +174,9 @@ func TestHeldInstanceIsNotReplaced(t *testing.T) {
 
 func TestInstancesAreConcurrentUnlessSingleton(t *testing.T) {
 	g := webApp()
-	g.Spec.Instances = 1
+	g.Spec.Instances, g.Spec.Singleton = 1, true
 	r := newAppCluster(t, g, "a")
-	for _, singleton := range []bool{false, true, false} {
+	for _, singleton := range []bool{true, false} {
 		r.set(func(g *argonv1.App) { g.Spec.Singleton, g.Revision = singleton, g.GetRevision()+1 })
 		r.settle()
 		if m := slices.Collect(r.InstancesOf(g.GetMeta().GetId()))[0]; m.GetInstanceOf().GetConcurrent() == singleton {

@@ -29,12 +29,16 @@ func (p *Planner) machine(m *argonv1.Machine) {
 	}
 	on := m.GetAssignment().GetServerId()
 	if on != "" && p.lost(on) {
-		if hold := machines.HoldOf(p.st, m); hold != machines.NoHold {
+		if hold := machines.HoldOf(p.st, m); hold != machines.NoHold && hold != machines.HoldFormer {
 			p.hold(m, hold)
 			return
 		}
 	}
-	switch workload.Next(asWorkload(m), workload.Server{Lost: on != "" && p.lost(on), Drained: p.drained(on)}) {
+	step := workload.Next(asWorkload(m), workload.Server{Lost: on != "" && p.lost(on), Drained: p.drained(on)})
+	if p.skipsTakeover(m, step) && p.waitsForPromises(m) {
+		return
+	}
+	switch step {
 	case workload.Remove:
 		p.removeMachine(m)
 	case workload.Release:
@@ -92,6 +96,7 @@ func (p *Planner) unplace(m *argonv1.Machine) {
 	}
 	p.endMigration(next, "machine was stopped")
 	workload.Unassign(next.Assignment)
+	next.Assignment.FormerServerId = ""
 	state, what := argonv1.MachineState_MACHINE_STATE_STOPPED, "is stopped"
 	if record.ToSuspend(m) {
 		state, what = argonv1.MachineState_MACHINE_STATE_SUSPENDED, "is suspended"
@@ -149,6 +154,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 		return
 	}
 	next, events = placed, append(events, policyEvents...)
+	next.Assignment.FormerServerId = machines.PromisedServer(p.st, m)
 	workload.Assign(next.Assignment, serverID)
 	next.Run.StartOn = ""
 	if record.Restarting(m.GetAssignment()) {

@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
@@ -13,21 +14,28 @@ import (
 // server would not see the requested change. The action argument describes the change, such as
 // "stop machine web". m may be nil.
 func CheckFenced(st *catalog.State, m *argonv1.Machine, action string) error {
-	hold := machines.HoldOf(st, m)
-	if !hold.MayRun() {
-		return nil
+	if hold := machines.HoldOf(st, m); hold.MayRun() {
+		return mayRunError(st, hold.ServerID(m), action, hold.Explain(st, m))
 	}
-	detail := &argonv1.ErrorDetail{Reason: ReasonServerDown, Kind: "server", Name: ServerName(st, m.GetAssignment().GetServerId())}
-	return NewError(detail, fmt.Errorf("cannot %s: %s", action, hold.Explain(st, m))).
-		Suggest(Remedy(ActionConfirmOff, "server", detail.GetName()))
+	if id := machines.PromisedServer(st, m); id != "" {
+		return mayRunError(st, id, action, fmt.Sprintf("server %s is lost and may still be running %s %s: try again when it has failed over or stopped",
+			ServerName(st, id), record.Noun(m), m.GetMeta().GetName()))
+	}
+	return nil
 }
 
 // CheckStoppable is like CheckFenced, for a request to stop or remove m. The controller carries out
 // such a request safely, so it is refused only once the controller has put the hold in the machine's
-// status, and not while a lease is merely late.
+// status or has reassigned the machine, and not while a lease is merely late.
 func CheckStoppable(st *catalog.State, m *argonv1.Machine, action string) error {
-	if !strings.HasPrefix(m.GetStatus().GetReason(), machines.HoldOf(st, m).Explain(st, m)) {
+	hold := machines.HoldOf(st, m)
+	if !hold.MayRun() || hold != machines.HoldFormer && !strings.HasPrefix(m.GetStatus().GetReason(), hold.Explain(st, m)) {
 		return nil
 	}
 	return CheckFenced(st, m, action)
+}
+
+func mayRunError(st *catalog.State, serverID, action, why string) error {
+	detail := &argonv1.ErrorDetail{Reason: ReasonServerDown, Kind: "server", Name: ServerName(st, serverID)}
+	return NewError(detail, fmt.Errorf("cannot %s: %s", action, why)).Suggest(Remedy(ActionConfirmOff, "server", detail.GetName()))
 }

@@ -53,8 +53,8 @@ func MayStillRun(st *catalog.State, s *argonv1.Server) (names []string) {
 	if placement.Alive(st, id) {
 		return nil
 	}
-	for _, m := range ops.SortByName(st.MachinesOn(id)) {
-		if m.GetAssignment().GetServerId() == id && machines.HoldOf(st, m).MayRun() {
+	for _, m := range ops.SortByName(machines.LeftOn(st, id)) {
+		if hold := machines.HoldOf(st, m); hold.MayRun() && hold.ServerID(m) == id {
 			names = append(names, m.GetMeta().GetName())
 		}
 	}

@@ -36,7 +36,7 @@ func statusReason(st *catalog.State, m *argonv1.Machine) *argonv1.Hint {
 	case hold == machines.HoldPaused:
 		return record.Hint(reason, ops.Remedy(ops.ActionResume, "cluster", ""))
 	case hold.MayRun():
-		return record.Hint(reason, ops.Remedy(ops.ActionConfirmOff, "server", ops.ServerName(st, m.GetAssignment().GetServerId())))
+		return record.Hint(reason, ops.Remedy(ops.ActionConfirmOff, "server", ops.ServerName(st, hold.ServerID(m))))
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		switch v := st.Volumes.Get(id); {

@@ -113,6 +113,10 @@ func applySpec(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *ti
 	if err := planApp(st, g); err != nil {
 		return err
 	}
+	if g.GetSpec().GetSingleton() && !old.GetSingleton() {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s cannot become a singleton, because an instance on a disconnected server would keep running: remove the app and create it again",
+			ops.Resource{Kind: "app", Name: g.GetMeta().GetName()})
+	}
 	if !apps.SameInstances(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
 		NewRevision(g, old, now)
 	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {

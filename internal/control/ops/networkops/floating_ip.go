@@ -289,11 +289,12 @@ func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloating
 	return &argonv1.SetFloatingIPResponse{FloatingIp: view}, nil
 }
 
-// checkReleasable rejects taking a floating IP from a machine that is assigned to a lost server. That
-// server cannot learn of the change, and answers for the address as long as it runs the machine.
+// checkReleasable rejects taking a floating IP from a machine that is assigned to a lost server, or is
+// still failing over from one. That server cannot learn of the change, and answers for the address as
+// long as it runs the machine.
 func checkReleasable(st *catalog.State, a *argonv1.FloatingIP) error {
 	m := st.Machines.Get(a.GetSpec().GetTo().GetMachineId())
-	id := m.GetAssignment().GetServerId()
+	id := cmp.Or(machines.PromisedServer(st, m), m.GetAssignment().GetServerId())
 	if !st.Servers.Has(id) || placement.Alive(st, id) {
 		return nil
 	}

@@ -3,7 +3,6 @@ package serverops
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -14,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
 // releasesPerTxn is the number of machines that one transaction releases.
@@ -53,8 +53,8 @@ func (s Servers) ConfirmServerOff(ctx context.Context, req *argonv1.ConfirmServe
 	return res, nil
 }
 
-// lostServer returns the named server and the machines that are assigned to it. It fails if the
-// server has a lease.
+// lostServer returns the named server and the machines that are assigned to it or are still failing
+// over from it. It fails if the server has a lease.
 func lostServer(st *catalog.State, name string) (*argonv1.Server, []*argonv1.Machine, error) {
 	server, ok := ops.ByName(&st.Servers, name)
 	if !ok {
@@ -65,7 +65,7 @@ func lostServer(st *catalog.State, name string) (*argonv1.Server, []*argonv1.Mac
 		return nil, nil, ops.Errorf(ops.ReasonRunning, "%s holds a lease, so it is not powered off: if it was just powered off, try again in %v",
 			ops.Resource{Kind: "server", Name: name}, record.Lease(st.Cluster.GetSettings()))
 	}
-	return server, slices.DeleteFunc(ops.SortByName(st.MachinesOn(id)), func(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != id }), nil
+	return server, ops.SortByName(machines.LeftOn(st, id)), nil
 }
 
 // planRelease releases a batch of a lost server's machines, and reports whether it is the last. The
@@ -79,8 +79,13 @@ func planRelease(st *catalog.State, txn *catalog.Txn, name string, now time.Time
 	reason := fmt.Sprintf("server %s is powered off", name)
 	for _, m := range assigned[:min(len(assigned), releasesPerTxn)] {
 		m = proto.CloneOf(m)
-		workload.EndMigration(m.Assignment, server, now, reason)
-		record.Release(m, reason, now)
+		if m.GetAssignment().GetFormerServerId() == server.GetMeta().GetId() {
+			m.Assignment.FormerServerId = ""
+		}
+		if m.GetAssignment().GetServerId() == server.GetMeta().GetId() {
+			workload.EndMigration(m.Assignment, server, now, reason)
+			record.Release(m, reason, now)
+		}
 		txn.Put(m)
 	}
 	last = len(assigned) <= releasesPerTxn

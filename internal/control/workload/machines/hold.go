@@ -3,6 +3,7 @@ package machines
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -12,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// Hold is the reason why a machine remains assigned to a server that has no lease. It ends when the
+// Hold is the reason why a machine waits for a server that has no lease. It ends when the
 // server returns or an operator confirms that the server is powered off (docs/decisions/0082).
 type Hold uint8
 
@@ -26,12 +27,24 @@ const (
 	// HoldPromised means that all in-sync replicas of the machine's volumes are on servers without a
 	// lease. Those servers may be promising each other that no takeover happens.
 	HoldPromised
+	// HoldFormer is like HoldPromised, for a machine that was reassigned before the last of those
+	// leases expired. The machine may still be running on its former server.
+	HoldFormer
 	// HoldPaused means that the machine is fenced, but high availability is paused.
 	HoldPaused
 )
 
-// HoldOf returns the hold on a machine. A machine on a live or removed server has none.
+// HoldOf returns the hold on a machine. A live or removed server causes none.
 func HoldOf(st *catalog.State, m *argonv1.Machine) Hold {
+	hold := assignedHold(st, m)
+	if !hold.MayRun() && absent(st, m.GetAssignment().GetFormerServerId()) && unreachable(st, guestVolumes(st, m)) {
+		return HoldFormer
+	}
+	return hold
+}
+
+// assignedHold returns the hold that a machine's assigned server causes.
+func assignedHold(st *catalog.State, m *argonv1.Machine) Hold {
 	id := m.GetAssignment().GetServerId()
 	s := st.Servers.Get(id)
 	_, flagUnknown := st.Damaged[catalog.Ref{Kind: catalog.KindServer, ID: id}]
@@ -53,9 +66,17 @@ func HoldOf(st *catalog.State, m *argonv1.Machine) Hold {
 // MayRun reports whether the machine may still be running.
 func (h Hold) MayRun() bool { return h != NoHold && h != HoldPaused }
 
+// ServerID returns the server for which m waits under the hold.
+func (h Hold) ServerID(m *argonv1.Machine) string {
+	if h == HoldFormer {
+		return m.GetAssignment().GetFormerServerId()
+	}
+	return m.GetAssignment().GetServerId()
+}
+
 // Explain describes the hold on m as a sentence about its server.
 func (h Hold) Explain(st *catalog.State, m *argonv1.Machine) string {
-	id := m.GetAssignment().GetServerId()
+	id := h.ServerID(m)
 	lost := fmt.Sprintf("server %s is lost", cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id))
 	mayRun := fmt.Sprintf("%s and may still be running %s %s", lost, record.Noun(m), m.GetMeta().GetName())
 	switch h {
@@ -63,7 +84,7 @@ func (h Hold) Explain(st *catalog.State, m *argonv1.Machine) string {
 		return mayRun + ", whose failover policy is stay"
 	case HoldUnfenced:
 		return mayRun + ", because fencing was suspended"
-	case HoldPromised:
+	case HoldPromised, HoldFormer:
 		return mayRun + ", whose in-sync replicas are all unreachable"
 	case HoldPaused:
 		return lost + ", and high availability is paused"
@@ -71,26 +92,76 @@ func (h Hold) Explain(st *catalog.State, m *argonv1.Machine) string {
 	return ""
 }
 
-// mayHavePromises reports whether a machine has volumes attached on its server, and none of them has
-// an in-sync replica on a live server. It includes the disks that the guest was started with,
-// because the spec may have changed since.
+// mayHavePromises reports whether a machine's guest has volumes attached on its server, and none of
+// them has an in-sync replica on a live server.
 func mayHavePromises(st *catalog.State, m *argonv1.Machine) bool {
-	ids := slices.Clone(m.GetSpec().GetVolumeIds())
-	for _, d := range m.GetAssignment().GetActiveHardware().GetDisks() {
-		ids = append(ids, d.GetId())
+	return unreachable(st, slices.DeleteFunc(guestVolumes(st, m), func(v *argonv1.Volume) bool {
+		return v.GetAttachment().GetServerId() != m.GetAssignment().GetServerId()
+	}))
+}
+
+// PromisedServer returns the ID of a server without a lease on which a guest of m may be running on
+// its replicas' promises, or "" if there is none. Unless m has a hold, those promises end within one
+// lease TTL of the server's loss.
+func PromisedServer(st *catalog.State, m *argonv1.Machine) string {
+	a := m.GetAssignment()
+	if absent(st, a.GetFormerServerId()) {
+		return a.GetFormerServerId()
 	}
-	attached := false
-	for _, id := range ids {
-		v := st.Volumes.Get(id)
-		if v.GetAttachment().GetServerId() != m.GetAssignment().GetServerId() || !record.AnyInSync(v) {
-			continue
-		}
-		if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && placement.Alive(st, r.GetServerId()) }) {
-			return false
-		}
-		attached = true
+	attached := func(v *argonv1.Volume) bool { return v.GetAttachment().GetServerId() == a.GetServerId() }
+	if absent(st, a.GetServerId()) && slices.ContainsFunc(guestVolumes(st, m), attached) {
+		return a.GetServerId()
 	}
-	return attached
+	return ""
+}
+
+// LeftOn yields the machines that are assigned to a server or are still failing over from it. The
+// cost is linear in the number of machines in the cluster.
+func LeftOn(st *catalog.State, serverID string) iter.Seq[*argonv1.Machine] {
+	return func(yield func(*argonv1.Machine) bool) {
+		for m := range st.Machines.Values() {
+			if a := m.GetAssignment(); (a.GetServerId() == serverID || a.GetFormerServerId() == serverID) && !yield(m) {
+				return
+			}
+		}
+	}
+}
+
+// KeepsVolume reports whether m's next guest uses a volume of its latest guest. Such a guest waits
+// for the former guest's promises when it takes the volume over.
+func KeepsVolume(st *catalog.State, m *argonv1.Machine) bool {
+	next := record.DesiredDisks(m)
+	return slices.ContainsFunc(guestVolumes(st, m), func(v *argonv1.Volume) bool { return slices.Contains(next, v.GetMeta().GetId()) })
+}
+
+// guestVolumes returns the volumes of a machine's latest guest that have an in-sync replica.
+func guestVolumes(st *catalog.State, m *argonv1.Machine) (volumes []*argonv1.Volume) {
+	add := func(id string) {
+		if v := st.Volumes.Get(id); record.AnyInSync(v) {
+			volumes = append(volumes, v)
+		}
+	}
+	disks := m.GetAssignment().GetActiveHardware().GetDisks()
+	for _, d := range disks {
+		add(d.GetId())
+	}
+	if len(disks) == 0 {
+		for _, id := range m.GetSpec().GetVolumeIds() {
+			add(id)
+		}
+	}
+	return volumes
+}
+
+// absent reports whether a server belongs to the cluster and has no lease.
+func absent(st *catalog.State, serverID string) bool {
+	return st.Servers.Has(serverID) && !placement.Alive(st, serverID)
+}
+
+// unreachable reports whether there are volumes, and none has an in-sync replica on a live server.
+func unreachable(st *catalog.State, volumes []*argonv1.Volume) bool {
+	live := func(r *argonv1.Replica) bool { return record.InSync(r) && placement.Alive(st, r.GetServerId()) }
+	return len(volumes) > 0 && !slices.ContainsFunc(volumes, func(v *argonv1.Volume) bool { return slices.ContainsFunc(v.GetReplicas(), live) })
 }
 
 // HasLocalVolume reports whether a machine has a volume that only one server can attach. The
