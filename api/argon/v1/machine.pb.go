@@ -2636,9 +2636,12 @@ type Assignment struct {
 	// Set while the guest may keep running after its server's lease has expired, because its failover
 	// policy is STAY. The server sets the flag before it exempts the guest from fencing, and clears
 	// the flag after it has ended the exemption. The machine does not fail over while it is set.
-	Unfenced      bool `protobuf:"varint,10,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unfenced bool `protobuf:"varint,10,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
+	// The server from which a machine with volumes has failed over, until the new guest starts. The
+	// former guest may keep running there until the new server has taken over a volume.
+	FormerServerId string `protobuf:"bytes,11,opt,name=former_server_id,json=formerServerId,proto3" json:"former_server_id,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -2739,6 +2742,13 @@ func (x *Assignment) GetUnfenced() bool {
 		return x.Unfenced
 	}
 	return false
+}
+
+func (x *Assignment) GetFormerServerId() string {
+	if x != nil {
+		return x.FormerServerId
+	}
+	return ""
 }
 
 // Hardware is the current virtual hardware of a guest.
@@ -3875,7 +3885,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x1a\n" +
 	"\bverified\x18\x02 \x01(\bR\bverified\x12&\n" +
 	"\x0fboot_on_failure\x18\x03 \x01(\bR\rbootOnFailure\x12\x1b\n" +
-	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xb7\x03\n" +
+	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xe1\x03\n" +
 	"\n" +
 	"Assignment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x14\n" +
@@ -3889,7 +3899,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x0elast_server_id\x18\b \x01(\tR\flastServerId\x12?\n" +
 	"\rlast_balanced\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\flastBalanced\x12\x1a\n" +
 	"\bunfenced\x18\n" +
-	" \x01(\bR\bunfenced\"\xf4\x03\n" +
+	" \x01(\bR\bunfenced\x12(\n" +
+	"\x10former_server_id\x18\v \x01(\tR\x0eformerServerId\"\xf4\x03\n" +
 	"\bHardware\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x12\n" +

@@ -56,7 +56,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.Var(&s.memory, "memory", "memory size, such as 1GiB; a plain number means MiB")
 	f.StringVar(&s.acceleration, "acceleration", s.acceleration, "CPU acceleration: auto, kvm or tcg")
 	f.StringVar(&s.firmware, "firmware", s.firmware, "firmware: bios or uefi")
-	f.Uint8Var(&s.networks, "networks", s.networks, "number of NICs of a machine that joins no cluster network; each uses QEMU's user-mode NAT, and published ports use the first NIC")
+	f.Uint8Var(&s.networks, "networks", s.networks, "number of NICs with QEMU's user-mode NAT, if --network is not given")
 	f.DurationVar(&s.stopTimeout, "stop-timeout", s.stopTimeout, "time for the guest to shut down before it is powered off")
 	f.Var(&s.cap, "cpu-cap", "CPU limit as a percentage of one CPU, such as 50% or 150%; 0 means no limit")
 	f.Uint32Var(&s.weight, "cpu-weight", 0, "CPU weight relative to other machines under contention, 1 to 10000 (default 100)")

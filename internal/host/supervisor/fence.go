@@ -55,8 +55,8 @@ type fence struct {
 	guests          map[string]*fencedGuest
 }
 
-// expire removes the lease's cover from all guests if the lease has expired. Every method that
-// changes the lease calls expire first, so that no lapse goes unnoticed when the alarm is late.
+// expire marks all guests as lapsed if the lease has expired. Every method that extends or uses the
+// lease calls expire first, so that no lapse goes unnoticed when the alarm is late.
 func (f *fence) expire(now time.Duration) (expired bool) {
 	if now < f.deadline {
 		return false
