@@ -198,33 +198,36 @@ func (r *outageRound) awaitFrozen() {
 	}
 }
 
-// awaitOriginalsKilled waits until the frozen guest of the machine is gone, and no other frozen
-// process is left on its server. The guest must not execute in the meantime.
-func (r *outageRound) awaitOriginalsKilled() {
+// revertAndAwaitKill reverts a fault, and waits until all processes that were frozen on the original
+// server are gone. None of them may execute in the meantime.
+func (r *outageRound) revertAndAwaitKill(revert func()) {
 	r.T.Helper()
+	frozen := slices.DeleteFunc(r.homeGuests(), devcluster.Guest.Executing)
+	if !slices.Contains(frozen, r.qemu) {
+		r.T.Fatal("the machine's original guest is not frozen")
+	}
+	revert()
 	r.Eventually("the frozen guests are killed", func() bool {
-		if r.qemu.Executing() {
-			r.T.Fatal("the frozen guest was resumed")
+		left := r.homeGuests()
+		frozen = slices.DeleteFunc(frozen, func(g devcluster.Guest) bool { return !slices.Contains(left, g) })
+		if resumed := harness.Executing(frozen); len(resumed) > 0 {
+			r.T.Fatalf("frozen process %d was resumed", resumed[0].PID)
 		}
-		return !slices.Contains(r.QEMUs(machine), r.qemu) && r.allExecuting()
+		return len(frozen) == 0
 	})
+}
+
+// homeGuests returns the processes of all workloads on the original server.
+func (r *outageRound) homeGuests() []devcluster.Guest {
+	guests, err := r.home.Guests()
+	must(r.T, err)
+	return guests
 }
 
 // allExecuting reports whether no process of a workload on the original server is frozen.
 func (r *outageRound) allExecuting() bool {
-	guests, err := r.home.Guests()
-	must(r.T, err)
+	guests := r.homeGuests()
 	return len(harness.Executing(guests)) == len(guests)
-}
-
-// checkNotResumed checks that the singleton's original run has not executed since the given time.
-func (r *outageRound) checkNotResumed(since time.Time) {
-	r.T.Helper()
-	for _, run := range r.RunsSince(r.db.id, since) {
-		if run.Server == r.home.Name {
-			r.T.Errorf("the frozen singleton executed again at %v", run.End)
-		}
-	}
 }
 
 // logResumeTime waits until the frozen workloads execute again, and logs how long that took from

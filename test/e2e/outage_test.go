@@ -230,12 +230,8 @@ func isTakenOver(r *outageRound, inject outageFault) {
 		dbBoots, _ := r.dbCount.Boots()
 		return len(machineBoots) > 1 && len(dbBoots) > 1
 	})
-	if !slices.Contains(r.QEMUs(machine), r.qemu) || r.qemu.Executing() {
-		r.T.Error("the original guest is not frozen")
-	}
 	r.awaitHeartbeats(r.web...)
-	revert()
-	r.awaitOriginalsKilled()
+	r.revertAndAwaitKill(revert)
 	awaitFencedEvent(r.Cluster, r.home, r.began)
 }
 
@@ -246,10 +242,7 @@ func stopsWhileFrozen(r *outageRound, inject outageFault) {
 	r.awaitFrozen()
 	r.Argon(r.S(1), "machine", "stop", machine, "--force")
 	r.Argon(r.S(1), "app", "stop", singletonApp)
-	reverted := time.Now()
-	revert()
-	r.awaitOriginalsKilled()
-	r.checkNotResumed(reverted)
+	r.revertAndAwaitKill(revert)
 	if left := r.QEMUs(machine); len(left) > 0 {
 		r.T.Errorf("the stopped machine has a guest on %s", left[0].Server.Name)
 	}
@@ -268,10 +261,7 @@ func isRemovedWhileFrozen(r *outageRound, inject outageFault) {
 	r.Argon(r.S(1), "machine", "rm", spare, "--force", "--yes")
 	r.Argon(r.S(1), "app", "rm", singletonApp, "--force", "--yes")
 	r.Running(r.S(1), machine, r.home.Name)
-	reverted := time.Now()
-	revert()
-	r.awaitOriginalsKilled()
-	r.checkNotResumed(reverted)
+	r.revertAndAwaitKill(revert)
 	r.Eventually("the removed workloads are gone", func() bool {
 		_, errMachine := r.Volume(r.S(1), spare)
 		_, errApp := r.AppView(r.S(1), singletonApp)

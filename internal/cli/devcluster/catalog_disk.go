@@ -51,6 +51,16 @@ func (s *Server) moveCatalog(ctx context.Context) error {
 	return command(ctx, "sync", "--file-system", moved, s.Dir) // The move must survive PowerCut.
 }
 
+// unmountCatalog unmounts the catalog disk permanently. It does not wait for the loop device to be
+// released, because the mount namespaces of other clusters' containers may hold a copy of the mount
+// until the mount point is removed.
+func (s *Server) unmountCatalog(ctx context.Context) error {
+	if !mounted(s.catalogMount()) {
+		return nil
+	}
+	return Unmount(ctx, s.catalogMount())
+}
+
 // HangCatalog makes etcd's disk hang on all voters until FreeCatalog is called. A daemon that is
 // blocked on the disk cannot be killed meanwhile.
 func (c *Cluster) HangCatalog(ctx context.Context) error {

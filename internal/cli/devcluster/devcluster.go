@@ -255,7 +255,10 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 	for _, s := range c.servers {
 		s.unmountAdded()
 	}
-	if c.state.Disk > 0 || c.state.CatalogDisk {
+	if c.state.CatalogDisk {
+		err = errors.Join(err, c.each(ctx, func(ctx context.Context, s *Server) error { return s.unmountCatalog(ctx) }))
+	}
+	if c.state.Disk > 0 {
 		err = errors.Join(err, c.each(ctx, func(ctx context.Context, s *Server) error { return s.unmount(ctx) }))
 	}
 	if c.state.VolumeDisk > 0 {
