@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
@@ -105,7 +106,7 @@ func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 	stopped, err := Open(voter.options) // The reopened member has no view of the catalog, like a server that is starting.
 	mustSucceed(t, err)
 	defer func() { _ = stopped.Stop() }()
-	forgetful := &Member{opts: voter.options, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: voter.member.ID()}}
+	forgetful := &Member{opts: voter.options, Paths: multipath.NewMonitor(voter.options.Log), dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: voter.member.ID()}}
 	forgetful.buildComponents()
 	forgetful.confinement.View.Store(voter.view)
 
@@ -131,7 +132,7 @@ func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 // the Member's lock, and passes the change on to other servers.
 func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
 	t.Parallel()
-	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: "voter"}}
+	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, Paths: multipath.NewMonitor(slog.New(slog.DiscardHandler)), dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: "voter"}}
 	m.buildComponents()
 	self := identity.Endpoint{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
 	_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID, Confined: true}, &argonv1.IntroduceRequest{Self: self.Proto()})
