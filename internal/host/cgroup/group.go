@@ -257,9 +257,9 @@ func (g *Group) Destroy() error {
 		defer g.v2.Close()
 	}
 	for began := time.Now(); ; {
-		// Zombies, and exiting processes that are blocked on a device, can prevent removal of the
-		// directory. The next group with this name then reuses it.
-		if g.remove() || g.empty() {
+		// A process that has just exited prevents removal of the directory for a moment. If removal
+		// keeps failing without a live process, the next group with this name reuses the directory.
+		if g.remove() || time.Since(began) > removeTimeout && g.empty() {
 			return g.Release()
 		}
 		if time.Since(began) > destroyTimeout {
@@ -349,3 +349,6 @@ func write(dir, name, value string) error {
 	}
 	return nil
 }
+
+// removeTimeout is how long Destroy keeps trying to remove a group that has no live processes.
+const removeTimeout = time.Second
