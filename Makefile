@@ -91,12 +91,21 @@ test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and ten 
 	$(GO) test $(UNIT) $(PACKAGES) | $(REPORT)
 	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
 
+# Running every package under the race detector takes about 20 minutes on two cores. CI therefore
+# runs it only on replication and fencing, and test-long runs it on all packages.
+RACE_CORE := $(addprefix ./internal/,agent/fence agent/network cluster/lease cluster/multipath host/supervisor \
+	volume/mirror volume/nbd volume/replica)
+
 .PHONY: build-race
 build-race:
-	go build -race ./...
+	go build -race $(RACE_CORE)
+
+.PHONY: test-race-core
+test-race-core: needs-ci ## Run the replication and fencing tests with the race detector
+	go test -race $(UNIT) $(RACE_CORE) | $(REPORT)
 
 .PHONY: test-race
-test-race: needs-ci $(GUEST) ## Run unit tests with the race detector
+test-race: needs-ci $(GUEST) ## Run all unit tests with the race detector
 	go test -race $(UNIT) $$(grep -v /mirror/sim$$ <<<"$(PACKAGES)") | $(REPORT)
 
 .PHONY: test-e2e
@@ -104,7 +113,7 @@ test-e2e: needs-ci build $(GUEST) ## Run the end-to-end tests not covered by tes
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
 .PHONY: test-long
-test-long: needs-ci build $(GUEST) ## Run soak, installer and nested-server tests, and 2,000 simulation seeds
+test-long: needs-ci build $(GUEST) test-race ## Run race, soak, installer and nested-server tests, and 2,000 simulation seeds
 	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
 	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
 	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)

@@ -42,6 +42,8 @@ var longTier = []string{
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
 	// This test requires failover within the lease TTL, which a busy machine cannot guarantee.
 	"TestRedundantNetworks",
+	// These slow tests would take CI past its time limit.
+	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
 	// Outages that last for minutes in total.
 	"TestOutages",
 }
