@@ -1,7 +1,10 @@
 package bench_test
 
 import (
+	"bytes"
 	"flag"
+	"fmt"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -102,7 +105,7 @@ func waitForGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Se
 			pids, err := s.PIDs(devcluster.Guests)
 			must(b, err)
 			for _, pid := range pids {
-				if counts(s, pid) {
+				if runsMachine(pid) && counts(s, pid) {
 					return s
 				}
 			}
@@ -111,4 +114,11 @@ func waitForGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Se
 	}
 	b.Fatal("the machine did not start on another server")
 	return nil
+}
+
+// runsMachine reports whether a process is a machine's QEMU. A server that has just started also
+// runs short-lived helpers, such as qemu --version.
+func runsMachine(pid int) bool {
+	cmdline, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // The process may have exited.
+	return bytes.Contains(cmdline, []byte("\x00guest="))
 }
