@@ -412,7 +412,7 @@ func TestFailoverResumesFromCheckpoint(t *testing.T) {
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
-				m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
+				m.Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
 				return nil
 			}); err != nil {
 				t.Fatal(err)

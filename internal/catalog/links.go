@@ -165,7 +165,16 @@ func networkLinks(n *argonv1.Network) []string {
 }
 
 func floatingIPLinks(a *argonv1.FloatingIP) []string {
-	return []string{toName(a.GetMeta().GetName()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
+	links := []string{toName(a.GetMeta().GetName()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
+	for _, r := range a.GetPendingReleases() {
+		if link := toServer(r.GetServerId()); !slices.Contains(links, link) {
+			links = append(links, link)
+		}
+	}
+	if len(a.GetPendingReleases()) > 0 || a.GetRemoving() {
+		links = append(links, unsettled)
+	}
+	return links
 }
 
 func appLinks(g *argonv1.App) []string {
@@ -306,6 +315,16 @@ func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*argonv
 // FloatingIPsOf yields the floating IPs that are assigned to a machine.
 func (st *State) FloatingIPsOf(machineID string) iter.Seq[*argonv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toMachine(machineID))
+}
+
+// FloatingIPsLeaving yields the floating IPs that a server must release.
+func (st *State) FloatingIPsLeaving(serverID string) iter.Seq[*argonv1.FloatingIP] {
+	return st.FloatingIPs.Linked(toServer(serverID))
+}
+
+// FloatingIPsUnsettled yields the floating IPs that have a pending release or are being removed.
+func (st *State) FloatingIPsUnsettled() iter.Seq[*argonv1.FloatingIP] {
+	return st.FloatingIPs.Linked(unsettled)
 }
 
 // FloatingIPsIn yields the floating IPs in an external network.

@@ -124,7 +124,7 @@ func TestSetAppRejects(t *testing.T) {
 		"[UPDATE volume]":                    func(s *argonv1.AppSpec) { s.Volumes[0].Storage = onlyOn("room", "1") },
 		"list volumes in spec.volumes":       func(s *argonv1.AppSpec) { s.Template.Container.Mounts = []*argonv1.Mount{{Path: "/x"}} },
 		"checkpointInterval applies only to": func(s *argonv1.AppSpec) { s.Template.CheckpointInterval = durationpb.New(time.Hour) },
-		"cannot resume from a checkpoint":    func(s *argonv1.AppSpec) { s.Template.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME },
+		"cannot resume from a checkpoint":    func(s *argonv1.AppSpec) { s.Template.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME },
 		"invalid update deadline":            func(s *argonv1.AppSpec) { s.UpdateDeadline = durationpb.New(time.Millisecond) },
 		"invalid update failure action":      func(s *argonv1.AppSpec) { s.OnUpdateFailure = 9 },
 	} {

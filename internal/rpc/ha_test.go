@@ -154,10 +154,10 @@ func TestDefaultFailoverPolicy(t *testing.T) {
 		name := fmt.Sprint("m", i)
 		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: ops.MiB, Store: tt.store}))
 		res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{
-			Name: name, Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, OnLoss: tt.given},
+			Name: name, Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, OnFailure: tt.given},
 		})
 		w.must(err)
-		if got := res.GetMachine().GetMachine().GetSpec().GetOnLoss(); got != tt.want {
+		if got := res.GetMachine().GetMachine().GetSpec().GetOnFailure(); got != tt.want {
 			t.Errorf("%+v: got %v", tt, got)
 		}
 	}

@@ -26,9 +26,15 @@ const (
 // FloatingIP is an address on an external network that forwards to a machine, wherever the machine
 // runs.
 type FloatingIP struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	Spec          *FloatingIPSpec        `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *FloatingIPSpec        `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// The servers that may still answer for the addresses on behalf of an earlier target. A server
+	// does not answer for the addresses while another server is listed.
+	PendingReleases []*FloatingIPRelease `protobuf:"bytes,3,rep,name=pending_releases,json=pendingReleases,proto3" json:"pending_releases,omitempty"`
+	// The floating IP has been removed and has no target. The record reserves its name and addresses
+	// until pending_releases is empty, and is then deleted.
+	Removing      bool `protobuf:"varint,4,opt,name=removing,proto3" json:"removing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -77,6 +83,75 @@ func (x *FloatingIP) GetSpec() *FloatingIPSpec {
 	return nil
 }
 
+func (x *FloatingIP) GetPendingReleases() []*FloatingIPRelease {
+	if x != nil {
+		return x.PendingReleases
+	}
+	return nil
+}
+
+func (x *FloatingIP) GetRemoving() bool {
+	if x != nil {
+		return x.Removing
+	}
+	return false
+}
+
+// FloatingIPRelease names a server that must stop answering for a floating IP. The server deletes
+// the entry when it has done so. The controller deletes the entry if the server is fenced.
+type FloatingIPRelease struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// The earlier target, which the server was running.
+	MachineId     string `protobuf:"bytes,2,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FloatingIPRelease) Reset() {
+	*x = FloatingIPRelease{}
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FloatingIPRelease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FloatingIPRelease) ProtoMessage() {}
+
+func (x *FloatingIPRelease) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FloatingIPRelease.ProtoReflect.Descriptor instead.
+func (*FloatingIPRelease) Descriptor() ([]byte, []int) {
+	return file_argon_v1_floating_ip_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *FloatingIPRelease) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *FloatingIPRelease) GetMachineId() string {
+	if x != nil {
+		return x.MachineId
+	}
+	return ""
+}
+
 // FloatingIPSpec is the desired configuration of a floating IP.
 type FloatingIPSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -93,7 +168,7 @@ type FloatingIPSpec struct {
 
 func (x *FloatingIPSpec) Reset() {
 	*x = FloatingIPSpec{}
-	mi := &file_argon_v1_floating_ip_proto_msgTypes[1]
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -105,7 +180,7 @@ func (x *FloatingIPSpec) String() string {
 func (*FloatingIPSpec) ProtoMessage() {}
 
 func (x *FloatingIPSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_floating_ip_proto_msgTypes[1]
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -118,7 +193,7 @@ func (x *FloatingIPSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FloatingIPSpec.ProtoReflect.Descriptor instead.
 func (*FloatingIPSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_floating_ip_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_floating_ip_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *FloatingIPSpec) GetNetworkId() string {
@@ -156,7 +231,7 @@ type FloatingIPTarget struct {
 
 func (x *FloatingIPTarget) Reset() {
 	*x = FloatingIPTarget{}
-	mi := &file_argon_v1_floating_ip_proto_msgTypes[2]
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -168,7 +243,7 @@ func (x *FloatingIPTarget) String() string {
 func (*FloatingIPTarget) ProtoMessage() {}
 
 func (x *FloatingIPTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_floating_ip_proto_msgTypes[2]
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -181,7 +256,7 @@ func (x *FloatingIPTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FloatingIPTarget.ProtoReflect.Descriptor instead.
 func (*FloatingIPTarget) Descriptor() ([]byte, []int) {
-	return file_argon_v1_floating_ip_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_floating_ip_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FloatingIPTarget) GetMachineId() string {
@@ -209,7 +284,7 @@ type FloatingIPPort struct {
 
 func (x *FloatingIPPort) Reset() {
 	*x = FloatingIPPort{}
-	mi := &file_argon_v1_floating_ip_proto_msgTypes[3]
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -221,7 +296,7 @@ func (x *FloatingIPPort) String() string {
 func (*FloatingIPPort) ProtoMessage() {}
 
 func (x *FloatingIPPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_floating_ip_proto_msgTypes[3]
+	mi := &file_argon_v1_floating_ip_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -234,7 +309,7 @@ func (x *FloatingIPPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FloatingIPPort.ProtoReflect.Descriptor instead.
 func (*FloatingIPPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_floating_ip_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_floating_ip_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FloatingIPPort) GetPort() uint32 {
@@ -255,11 +330,17 @@ var File_argon_v1_floating_ip_proto protoreflect.FileDescriptor
 
 const file_argon_v1_floating_ip_proto_rawDesc = "" +
 	"\n" +
-	"\x1aargon/v1/floating_ip.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\"^\n" +
+	"\x1aargon/v1/floating_ip.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\"\xc2\x01\n" +
 	"\n" +
 	"FloatingIP\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
-	"\x04spec\x18\x02 \x01(\v2\x18.argon.v1.FloatingIPSpecR\x04spec\"m\n" +
+	"\x04spec\x18\x02 \x01(\v2\x18.argon.v1.FloatingIPSpecR\x04spec\x12F\n" +
+	"\x10pending_releases\x18\x03 \x03(\v2\x1b.argon.v1.FloatingIPReleaseR\x0fpendingReleases\x12\x1a\n" +
+	"\bremoving\x18\x04 \x01(\bR\bremoving\"O\n" +
+	"\x11FloatingIPRelease\x12\x1b\n" +
+	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1d\n" +
+	"\n" +
+	"machine_id\x18\x02 \x01(\tR\tmachineId\"m\n" +
 	"\x0eFloatingIPSpec\x12\x1d\n" +
 	"\n" +
 	"network_id\x18\x01 \x01(\tR\tnetworkId\x12\x10\n" +
@@ -285,24 +366,26 @@ func file_argon_v1_floating_ip_proto_rawDescGZIP() []byte {
 	return file_argon_v1_floating_ip_proto_rawDescData
 }
 
-var file_argon_v1_floating_ip_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_argon_v1_floating_ip_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_argon_v1_floating_ip_proto_goTypes = []any{
-	(*FloatingIP)(nil),       // 0: argon.v1.FloatingIP
-	(*FloatingIPSpec)(nil),   // 1: argon.v1.FloatingIPSpec
-	(*FloatingIPTarget)(nil), // 2: argon.v1.FloatingIPTarget
-	(*FloatingIPPort)(nil),   // 3: argon.v1.FloatingIPPort
-	(*Meta)(nil),             // 4: argon.v1.Meta
+	(*FloatingIP)(nil),        // 0: argon.v1.FloatingIP
+	(*FloatingIPRelease)(nil), // 1: argon.v1.FloatingIPRelease
+	(*FloatingIPSpec)(nil),    // 2: argon.v1.FloatingIPSpec
+	(*FloatingIPTarget)(nil),  // 3: argon.v1.FloatingIPTarget
+	(*FloatingIPPort)(nil),    // 4: argon.v1.FloatingIPPort
+	(*Meta)(nil),              // 5: argon.v1.Meta
 }
 var file_argon_v1_floating_ip_proto_depIdxs = []int32{
-	4, // 0: argon.v1.FloatingIP.meta:type_name -> argon.v1.Meta
-	1, // 1: argon.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
-	2, // 2: argon.v1.FloatingIPSpec.to:type_name -> argon.v1.FloatingIPTarget
-	3, // 3: argon.v1.FloatingIPTarget.ports:type_name -> argon.v1.FloatingIPPort
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 0: argon.v1.FloatingIP.meta:type_name -> argon.v1.Meta
+	2, // 1: argon.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
+	1, // 2: argon.v1.FloatingIP.pending_releases:type_name -> argon.v1.FloatingIPRelease
+	3, // 3: argon.v1.FloatingIPSpec.to:type_name -> argon.v1.FloatingIPTarget
+	4, // 4: argon.v1.FloatingIPTarget.ports:type_name -> argon.v1.FloatingIPPort
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_floating_ip_proto_init() }
@@ -317,7 +400,7 @@ func file_argon_v1_floating_ip_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_floating_ip_proto_rawDesc), len(file_argon_v1_floating_ip_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

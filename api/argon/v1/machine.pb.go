@@ -1376,7 +1376,7 @@ type MachineSpec struct {
 	// The cloud-init data for the first boot, if any.
 	CloudInit *CloudInit `protobuf:"bytes,9,opt,name=cloud_init,json=cloudInit,proto3" json:"cloud_init,omitempty"`
 	// For a new workload, unspecified means STAY if it has a local volume, and otherwise RESTART.
-	OnLoss FailoverPolicy `protobuf:"varint,10,opt,name=on_loss,json=onLoss,proto3,enum=argon.v1.FailoverPolicy" json:"on_loss,omitempty"`
+	OnFailure FailoverPolicy `protobuf:"varint,10,opt,name=on_failure,json=onFailure,proto3,enum=argon.v1.FailoverPolicy" json:"on_failure,omitempty"`
 	// checkpoint_interval is the time between automatic checkpoints in whole seconds; 0 disables them.
 	// checkpoints_kept is the number of automatic checkpoints to keep; for a new machine, 0 means 6.
 	CheckpointInterval *durationpb.Duration `protobuf:"bytes,11,opt,name=checkpoint_interval,json=checkpointInterval,proto3" json:"checkpoint_interval,omitempty"`
@@ -1502,9 +1502,9 @@ func (x *MachineSpec) GetCloudInit() *CloudInit {
 	return nil
 }
 
-func (x *MachineSpec) GetOnLoss() FailoverPolicy {
+func (x *MachineSpec) GetOnFailure() FailoverPolicy {
 	if x != nil {
-		return x.OnLoss
+		return x.OnFailure
 	}
 	return FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED
 }
@@ -3768,7 +3768,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe0\a\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe6\a\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -3780,9 +3780,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bfirmware\x18\a \x01(\x0e2\x12.argon.v1.FirmwareR\bfirmware\x12(\n" +
 	"\x06limits\x18\b \x01(\v2\x10.argon.v1.LimitsR\x06limits\x122\n" +
 	"\n" +
-	"cloud_init\x18\t \x01(\v2\x13.argon.v1.CloudInitR\tcloudInit\x121\n" +
-	"\aon_loss\x18\n" +
-	" \x01(\x0e2\x18.argon.v1.FailoverPolicyR\x06onLoss\x12J\n" +
+	"cloud_init\x18\t \x01(\v2\x13.argon.v1.CloudInitR\tcloudInit\x127\n" +
+	"\n" +
+	"on_failure\x18\n" +
+	" \x01(\x0e2\x18.argon.v1.FailoverPolicyR\tonFailure\x12J\n" +
 	"\x13checkpoint_interval\x18\v \x01(\v2\x19.google.protobuf.DurationR\x12checkpointInterval\x12)\n" +
 	"\x10checkpoints_kept\x18\f \x01(\rR\x0fcheckpointsKept\x12<\n" +
 	"\fstop_timeout\x18\r \x01(\v2\x19.google.protobuf.DurationR\vstopTimeout\x121\n" +
@@ -4176,7 +4177,7 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	14, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
 	28, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
 	31, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	15, // 15: argon.v1.MachineSpec.on_loss:type_name -> argon.v1.FailoverPolicy
+	15, // 15: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
 	48, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
 	48, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
 	24, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container

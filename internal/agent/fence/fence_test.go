@@ -220,7 +220,7 @@ func TestFlagOutlastsPermit(t *testing.T) {
 			func(f *fixture, on bool) error {
 				_, err := f.Store.Machines.Update(f.t.Context(), "db", func(m *argonv1.Machine) error {
 					if m.Spec = (&argonv1.MachineSpec{}); on {
-						m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
+						m.Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
 					}
 					return nil
 				})

@@ -34,7 +34,7 @@ func TestPermit(t *testing.T) {
 		lapsed    change = func(c *permitCase) { c.g.Lapsed = time.Second }
 		exempt    change = func(c *permitCase) { c.g.Permit = boottime.Forever }
 		moved     change = func(c *permitCase) { c.m.Assignment.Epoch++ }
-		stays     change = func(c *permitCase) { c.m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_STAY }
+		stays     change = func(c *permitCase) { c.m.Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_STAY }
 		staysFlag change = func(c *permitCase) { c.m.Assignment.Unfenced, c.flags["m-2"] = true, true }
 	)
 	joins := func(id string) change {

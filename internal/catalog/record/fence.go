@@ -17,7 +17,7 @@ func Unfenced(s *argonv1.Server, m *argonv1.Machine) bool {
 
 // Stays reports whether a machine's failover policy is to stay on its server.
 func Stays(m *argonv1.Machine) bool {
-	return m.GetSpec().GetOnLoss() == argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
+	return m.GetSpec().GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
 }
 
 // Interrupted reports whether a machine whose server is lost had a guest at that time.

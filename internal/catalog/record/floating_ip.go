@@ -29,3 +29,19 @@ func TargetsOverlap(a, b *argonv1.FloatingIPTarget) bool {
 	}
 	return a.GetMachineId() == b.GetMachineId() && (len(a.GetPorts()) == 0 || len(b.GetPorts()) == 0 || slices.ContainsFunc(a.GetPorts(), same))
 }
+
+// AwaitedServer returns the ID of a server that must release a floating IP before the given server
+// may answer for it, or "" if there is none.
+func AwaitedServer(a *argonv1.FloatingIP, serverID string) string {
+	for _, r := range a.GetPendingReleases() {
+		if r.GetServerId() != serverID {
+			return r.GetServerId()
+		}
+	}
+	return ""
+}
+
+// AcknowledgeRelease deletes a server's pending releases from a floating IP.
+func AcknowledgeRelease(a *argonv1.FloatingIP, serverID string) {
+	a.PendingReleases = slices.DeleteFunc(a.PendingReleases, func(r *argonv1.FloatingIPRelease) bool { return r.GetServerId() == serverID })
+}

@@ -431,7 +431,7 @@ var Details = []output.Column[*argonv1.AppView]{
 		return output.Number(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
 	}},
 	{Name: "on failure", Value: func(v *argonv1.AppView) output.Cell {
-		if policy := v.GetApp().GetSpec().GetTemplate().GetOnLoss(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
+		if policy := v.GetApp().GetSpec().GetTemplate().GetOnFailure(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(policy))
 		}
 		return output.Plain("")

@@ -321,7 +321,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 		}
 	}
 	if given("on-failure") {
-		if of.OnLoss, err = cliflag.ParseEnum[argonv1.FailoverPolicy](strings.TrimSuffix(p.onFailure, "auto"), "restart, stay or auto"); err != nil {
+		if of.OnFailure, err = cliflag.ParseEnum[argonv1.FailoverPolicy](strings.TrimSuffix(p.onFailure, "auto"), "restart, stay or auto"); err != nil {
 			return command.Usagef(cmd, "--on-failure %s: %v", p.onFailure, err)
 		}
 	}

@@ -176,7 +176,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 		return output.Plain(v.GetMachine().GetStatus().GetLimitsDetail())
 	}},
 	{Name: "on failure", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetOnLoss()))
+		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetOnFailure()))
 	}},
 	{Name: "checkpoints", Value: func(v *argonv1.MachineView) output.Cell {
 		m := v.GetMachine()

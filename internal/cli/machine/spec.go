@@ -122,8 +122,8 @@ func (s *specFlags) fields() []specField {
 		{"disk-iops", "limits.disk_iops", put(func(m *argonv1.MachineSpec) { m.Limits.DiskIops = s.iops })},
 		{"disk-rate", "limits.disk_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.DiskBytesPerSecond = uint64(s.diskRate) })},
 		{"network-rate", "limits.network_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.NetworkBytesPerSecond = uint64(s.networkRate) })},
-		{"on-failure", "on_loss", func(m *argonv1.MachineSpec) (err error) {
-			m.OnLoss, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onFailure, "restart, resume or stay")
+		{"on-failure", "on_failure", func(m *argonv1.MachineSpec) (err error) {
+			m.OnFailure, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onFailure, "restart, resume or stay")
 			return err
 		}},
 		{"checkpoint-interval", "checkpoint_interval", func(m *argonv1.MachineSpec) (err error) {

@@ -312,7 +312,7 @@ func TestUnfencedFlags(t *testing.T) {
 		m := st.Machines.Get("m-" + tt.owner)
 		st.Servers.Get(tt.owner).Unfenced, m.Assignment.Unfenced = !tt.set, !tt.set
 		if tt.asked {
-			st.Cluster, m.Spec.OnLoss = &argonv1.Cluster{HaPaused: timestamppb.Now()}, argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
+			st.Cluster, m.Spec.OnFailure = &argonv1.Cluster{HaPaused: timestamppb.Now()}, argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
 		}
 		for _, r := range []named{
 			edit(&st.Servers, tt.owner, func(s *server) { s.Unfenced = tt.set }),

@@ -80,7 +80,7 @@ var kinds = []kind{
 		request: &argonv1.CreateMachineRequest{},
 		changeable: []string{
 			"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
-			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_loss", "spec.checkpoint_interval", "spec.checkpoints_kept",
+			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_failure", "spec.checkpoint_interval", "spec.checkpoints_kept",
 			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container",
 		},
 		createOnly: []string{
@@ -89,7 +89,7 @@ var kinds = []kind{
 		},
 		defaulted: []string{
 			"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.volume_ids", "spec.networks", "spec.networks.mac",
-			"spec.firmware", "spec.on_loss", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
+			"spec.firmware", "spec.on_failure", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
 		},
 		read:   (*State).readMachines,
 		write:  writeMachine,

@@ -90,7 +90,7 @@ func TestStaleFailoverIsRejected(t *testing.T) {
 func TestWaitingMachineKeepsItsGuest(t *testing.T) {
 	f := newFixture("a", "b").dead("a")
 	m := f.machine("m", "a", run, running)
-	m.Spec.OnLoss, m.Spec.MemoryBytes = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME, 64*gib
+	m.Spec.OnFailure, m.Spec.MemoryBytes = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME, 64*gib
 	f.checkpoint("c", cpReady, time.Minute)
 	waiting, _, events := planned(f)
 	if waiting.GetStatus().GetState() != pending || !proto.Equal(waiting.GetRun(), m.GetRun()) || slices.Contains(events, "machine-resumed-from") {

@@ -88,7 +88,7 @@ func TestLostMachineIsResumed(t *testing.T) {
 		}, "c", "machine-resumed-from"},
 		{"restart policy", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
-			m.Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART
+			m.Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART
 		}, "", ""},
 		{"not yet running", func(f fixture, m *argonv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
@@ -102,7 +102,7 @@ func TestLostMachineIsResumed(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture("a", "b").dead("a")
 			m := f.machine("m", "a", run, running)
-			m.Spec.OnLoss, m.Run.GenerationId = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME, "as-before"
+			m.Spec.OnFailure, m.Run.GenerationId = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME, "as-before"
 			tt.change(f, m)
 			got, _, events := planned(f)
 			if got.GetRun().GetResume().GetCheckpointId() != tt.wake || got.GetAssignment().GetServerId() != "b" {

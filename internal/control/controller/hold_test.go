@@ -42,14 +42,14 @@ func TestHold(t *testing.T) {
 		reason string
 	}{
 		{"fenced", func(fixture, *argonv1.Machine) {}, nil, ""},
-		{"policy stay", func(_ fixture, m *argonv1.Machine) { m.Spec.OnLoss = stay }, all, "failover policy is stay"},
+		{"policy stay", func(_ fixture, m *argonv1.Machine) { m.Spec.OnFailure = stay }, all, "failover policy is stay"},
 		{"unfenced assignment", func(_ fixture, m *argonv1.Machine) { m.Assignment.Unfenced = true }, all, "fencing was suspended"},
 		{"unfenced server", func(f fixture, _ *argonv1.Machine) { f.Servers.Get("a").Unfenced = true }, all, "fencing was suspended"},
 		{"paused", func(f fixture, _ *argonv1.Machine) {
 			f.Cluster = &argonv1.Cluster{HaPaused: timestamppb.New(noon)}
 		}, all[:1], "high availability is paused"},
 		{"removed server", func(f fixture, m *argonv1.Machine) {
-			m.Spec.OnLoss, m.Assignment.Unfenced = stay, true
+			m.Spec.OnFailure, m.Assignment.Unfenced = stay, true
 			f.Servers.Delete("a")
 		}, nil, ""},
 		{"no live in-sync replica", func(f fixture, m *argonv1.Machine) {
@@ -142,7 +142,7 @@ func TestStepsWithoutTakeoverWaitForPromises(t *testing.T) {
 func TestReleasedMachineAppliesItsFailoverPolicy(t *testing.T) {
 	f := newFixture("a", "b").dead("a")
 	f.Servers.Get("a").Unfenced, f.Cluster = true, &argonv1.Cluster{HaPaused: timestamppb.New(noon)}
-	f.machine("m", "a", run, running).Spec.OnLoss = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
+	f.machine("m", "a", run, running).Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
 	f.checkpoint("c", cpReady, time.Minute)
 	m, _ := f.step()
 	if m.GetRun().GetResume() != nil {
@@ -156,7 +156,7 @@ func TestReleasedMachineAppliesItsFailoverPolicy(t *testing.T) {
 
 func TestHeldInstanceIsNotReplaced(t *testing.T) {
 	g := webApp()
-	g.Spec.Instances, g.Spec.Template.OnLoss = 1, stay
+	g.Spec.Instances, g.Spec.Template.OnFailure = 1, stay
 	r := newAppCluster(t, g, "a", "b")
 	r.settle()
 	before := slices.Collect(r.InstancesOf(g.GetMeta().GetId()))[0]

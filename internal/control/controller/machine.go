@@ -139,7 +139,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 		p.putMachine(m, next, "is waiting: "+waits, events...)
 		return
 	}
-	placed, policyEvents := p.onLoss(next)
+	placed, policyEvents := p.onFailure(next)
 	serverID, err := machines.Place(p.ledger, placed)
 	if err != nil {
 		p.wait()
@@ -167,11 +167,11 @@ func (p *Planner) place(m *argonv1.Machine) {
 	p.putMachine(m, next, "is placed on "+p.name(serverID), events...)
 }
 
-// onLoss returns a machine with its failover policy applied, if its server was lost while it was
+// onFailure returns a machine with its failover policy applied, if its server was lost while it was
 // running. It does not modify m. The result must be committed only with a new assignment, because
 // the lost server would otherwise discard its frozen guest when it returns.
-func (p *Planner) onLoss(m *argonv1.Machine) (*argonv1.Machine, []*argonv1.Event) {
-	if m.GetSpec().GetOnLoss() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil || !p.interrupted(m) {
+func (p *Planner) onFailure(m *argonv1.Machine) (*argonv1.Machine, []*argonv1.Event) {
+	if m.GetSpec().GetOnFailure() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil || !p.interrupted(m) {
 		return m, nil
 	}
 	c := machines.LastCheckpoint(p.st, m.GetMeta().GetId())

@@ -35,6 +35,7 @@ type Record struct {
 	//	*Record_Volume
 	//	*Record_Image
 	//	*Record_Checkpoint
+	//	*Record_FloatingIp
 	Record        isRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -122,6 +123,15 @@ func (x *Record) GetCheckpoint() *v1.Checkpoint {
 	return nil
 }
 
+func (x *Record) GetFloatingIp() *v1.FloatingIP {
+	if x != nil {
+		if x, ok := x.Record.(*Record_FloatingIp); ok {
+			return x.FloatingIp
+		}
+	}
+	return nil
+}
+
 type isRecord_Record interface {
 	isRecord_Record()
 }
@@ -146,6 +156,10 @@ type Record_Checkpoint struct {
 	Checkpoint *v1.Checkpoint `protobuf:"bytes,5,opt,name=checkpoint,proto3,oneof"`
 }
 
+type Record_FloatingIp struct {
+	FloatingIp *v1.FloatingIP `protobuf:"bytes,6,opt,name=floating_ip,json=floatingIp,proto3,oneof"`
+}
+
 func (*Record_Server) isRecord_Record() {}
 
 func (*Record_Machine) isRecord_Record() {}
@@ -155,6 +169,8 @@ func (*Record_Volume) isRecord_Record() {}
 func (*Record_Image) isRecord_Record() {}
 
 func (*Record_Checkpoint) isRecord_Record() {}
+
+func (*Record_FloatingIp) isRecord_Record() {}
 
 type GetRevisionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1290,7 +1306,7 @@ var File_argon_confined_v1_confined_proto protoreflect.FileDescriptor
 
 const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\n" +
-	" argon/confined/v1/confined.proto\x12\x11argon.confined.v1\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/event.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\"\xfa\x01\n" +
+	" argon/confined/v1/confined.proto\x12\x11argon.confined.v1\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/event.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\"\xb3\x02\n" +
 	"\x06Record\x12*\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerH\x00R\x06server\x12-\n" +
 	"\amachine\x18\x02 \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12*\n" +
@@ -1298,7 +1314,9 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\x05image\x18\x04 \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x126\n" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\v2\x14.argon.v1.CheckpointH\x00R\n" +
-	"checkpointB\b\n" +
+	"checkpoint\x127\n" +
+	"\vfloating_ip\x18\x06 \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
+	"floatingIpB\b\n" +
 	"\x06record\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
 	"\x13GetRevisionResponse\x12\x1a\n" +
@@ -1418,12 +1436,13 @@ var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*v1.Volume)(nil),                  // 29: argon.v1.Volume
 	(*v1.Image)(nil),                   // 30: argon.v1.Image
 	(*v1.Checkpoint)(nil),              // 31: argon.v1.Checkpoint
-	(*v1.Cluster)(nil),                 // 32: argon.v1.Cluster
-	(*v1.CloudInit)(nil),               // 33: argon.v1.CloudInit
-	(*v1.Event)(nil),                   // 34: argon.v1.Event
-	(*v1.Usage)(nil),                   // 35: argon.v1.Usage
-	(*v1.VolumeStatus)(nil),            // 36: argon.v1.VolumeStatus
-	(*v1.Lease)(nil),                   // 37: argon.v1.Lease
+	(*v1.FloatingIP)(nil),              // 32: argon.v1.FloatingIP
+	(*v1.Cluster)(nil),                 // 33: argon.v1.Cluster
+	(*v1.CloudInit)(nil),               // 34: argon.v1.CloudInit
+	(*v1.Event)(nil),                   // 35: argon.v1.Event
+	(*v1.Usage)(nil),                   // 36: argon.v1.Usage
+	(*v1.VolumeStatus)(nil),            // 37: argon.v1.VolumeStatus
+	(*v1.Lease)(nil),                   // 38: argon.v1.Lease
 }
 var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	27, // 0: argon.confined.v1.Record.server:type_name -> argon.v1.Server
@@ -1431,48 +1450,49 @@ var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	29, // 2: argon.confined.v1.Record.volume:type_name -> argon.v1.Volume
 	30, // 3: argon.confined.v1.Record.image:type_name -> argon.v1.Image
 	31, // 4: argon.confined.v1.Record.checkpoint:type_name -> argon.v1.Checkpoint
-	32, // 5: argon.confined.v1.GetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	32, // 6: argon.confined.v1.ListSourcesResponse.cluster:type_name -> argon.v1.Cluster
-	27, // 7: argon.confined.v1.ListSourcesResponse.servers:type_name -> argon.v1.Server
-	0,  // 8: argon.confined.v1.GetRecordResponse.record:type_name -> argon.confined.v1.Record
-	33, // 9: argon.confined.v1.GetCloudInitResponse.cloud_init:type_name -> argon.v1.CloudInit
-	34, // 10: argon.confined.v1.ListEventsResponse.events:type_name -> argon.v1.Event
-	0,  // 11: argon.confined.v1.UpdateRecordsRequest.records:type_name -> argon.confined.v1.Record
-	35, // 12: argon.confined.v1.ReportUsageRequest.usage:type_name -> argon.v1.Usage
-	36, // 13: argon.confined.v1.ReportVolumeStatusRequest.statuses:type_name -> argon.v1.VolumeStatus
-	34, // 14: argon.confined.v1.AppendEventsRequest.events:type_name -> argon.v1.Event
-	37, // 15: argon.confined.v1.GrantLeaseRequest.lease:type_name -> argon.v1.Lease
-	1,  // 16: argon.confined.v1.ConfinedService.GetRevision:input_type -> argon.confined.v1.GetRevisionRequest
-	3,  // 17: argon.confined.v1.ConfinedService.GetCluster:input_type -> argon.confined.v1.GetClusterRequest
-	5,  // 18: argon.confined.v1.ConfinedService.ListSources:input_type -> argon.confined.v1.ListSourcesRequest
-	7,  // 19: argon.confined.v1.ConfinedService.GetRecord:input_type -> argon.confined.v1.GetRecordRequest
-	9,  // 20: argon.confined.v1.ConfinedService.GetCloudInit:input_type -> argon.confined.v1.GetCloudInitRequest
-	11, // 21: argon.confined.v1.ConfinedService.ListEvents:input_type -> argon.confined.v1.ListEventsRequest
-	13, // 22: argon.confined.v1.ConfinedService.UpdateRecords:input_type -> argon.confined.v1.UpdateRecordsRequest
-	15, // 23: argon.confined.v1.ConfinedService.ReportUsage:input_type -> argon.confined.v1.ReportUsageRequest
-	17, // 24: argon.confined.v1.ConfinedService.ReportVolumeStatus:input_type -> argon.confined.v1.ReportVolumeStatusRequest
-	19, // 25: argon.confined.v1.ConfinedService.AppendEvents:input_type -> argon.confined.v1.AppendEventsRequest
-	21, // 26: argon.confined.v1.ConfinedService.StartAppEtcd:input_type -> argon.confined.v1.StartAppEtcdRequest
-	23, // 27: argon.confined.v1.ConfinedService.GrantLease:input_type -> argon.confined.v1.GrantLeaseRequest
-	25, // 28: argon.confined.v1.ConfinedService.RenewLease:input_type -> argon.confined.v1.RenewLeaseRequest
-	2,  // 29: argon.confined.v1.ConfinedService.GetRevision:output_type -> argon.confined.v1.GetRevisionResponse
-	4,  // 30: argon.confined.v1.ConfinedService.GetCluster:output_type -> argon.confined.v1.GetClusterResponse
-	6,  // 31: argon.confined.v1.ConfinedService.ListSources:output_type -> argon.confined.v1.ListSourcesResponse
-	8,  // 32: argon.confined.v1.ConfinedService.GetRecord:output_type -> argon.confined.v1.GetRecordResponse
-	10, // 33: argon.confined.v1.ConfinedService.GetCloudInit:output_type -> argon.confined.v1.GetCloudInitResponse
-	12, // 34: argon.confined.v1.ConfinedService.ListEvents:output_type -> argon.confined.v1.ListEventsResponse
-	14, // 35: argon.confined.v1.ConfinedService.UpdateRecords:output_type -> argon.confined.v1.UpdateRecordsResponse
-	16, // 36: argon.confined.v1.ConfinedService.ReportUsage:output_type -> argon.confined.v1.ReportUsageResponse
-	18, // 37: argon.confined.v1.ConfinedService.ReportVolumeStatus:output_type -> argon.confined.v1.ReportVolumeStatusResponse
-	20, // 38: argon.confined.v1.ConfinedService.AppendEvents:output_type -> argon.confined.v1.AppendEventsResponse
-	22, // 39: argon.confined.v1.ConfinedService.StartAppEtcd:output_type -> argon.confined.v1.StartAppEtcdResponse
-	24, // 40: argon.confined.v1.ConfinedService.GrantLease:output_type -> argon.confined.v1.GrantLeaseResponse
-	26, // 41: argon.confined.v1.ConfinedService.RenewLease:output_type -> argon.confined.v1.RenewLeaseResponse
-	29, // [29:42] is the sub-list for method output_type
-	16, // [16:29] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	32, // 5: argon.confined.v1.Record.floating_ip:type_name -> argon.v1.FloatingIP
+	33, // 6: argon.confined.v1.GetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	33, // 7: argon.confined.v1.ListSourcesResponse.cluster:type_name -> argon.v1.Cluster
+	27, // 8: argon.confined.v1.ListSourcesResponse.servers:type_name -> argon.v1.Server
+	0,  // 9: argon.confined.v1.GetRecordResponse.record:type_name -> argon.confined.v1.Record
+	34, // 10: argon.confined.v1.GetCloudInitResponse.cloud_init:type_name -> argon.v1.CloudInit
+	35, // 11: argon.confined.v1.ListEventsResponse.events:type_name -> argon.v1.Event
+	0,  // 12: argon.confined.v1.UpdateRecordsRequest.records:type_name -> argon.confined.v1.Record
+	36, // 13: argon.confined.v1.ReportUsageRequest.usage:type_name -> argon.v1.Usage
+	37, // 14: argon.confined.v1.ReportVolumeStatusRequest.statuses:type_name -> argon.v1.VolumeStatus
+	35, // 15: argon.confined.v1.AppendEventsRequest.events:type_name -> argon.v1.Event
+	38, // 16: argon.confined.v1.GrantLeaseRequest.lease:type_name -> argon.v1.Lease
+	1,  // 17: argon.confined.v1.ConfinedService.GetRevision:input_type -> argon.confined.v1.GetRevisionRequest
+	3,  // 18: argon.confined.v1.ConfinedService.GetCluster:input_type -> argon.confined.v1.GetClusterRequest
+	5,  // 19: argon.confined.v1.ConfinedService.ListSources:input_type -> argon.confined.v1.ListSourcesRequest
+	7,  // 20: argon.confined.v1.ConfinedService.GetRecord:input_type -> argon.confined.v1.GetRecordRequest
+	9,  // 21: argon.confined.v1.ConfinedService.GetCloudInit:input_type -> argon.confined.v1.GetCloudInitRequest
+	11, // 22: argon.confined.v1.ConfinedService.ListEvents:input_type -> argon.confined.v1.ListEventsRequest
+	13, // 23: argon.confined.v1.ConfinedService.UpdateRecords:input_type -> argon.confined.v1.UpdateRecordsRequest
+	15, // 24: argon.confined.v1.ConfinedService.ReportUsage:input_type -> argon.confined.v1.ReportUsageRequest
+	17, // 25: argon.confined.v1.ConfinedService.ReportVolumeStatus:input_type -> argon.confined.v1.ReportVolumeStatusRequest
+	19, // 26: argon.confined.v1.ConfinedService.AppendEvents:input_type -> argon.confined.v1.AppendEventsRequest
+	21, // 27: argon.confined.v1.ConfinedService.StartAppEtcd:input_type -> argon.confined.v1.StartAppEtcdRequest
+	23, // 28: argon.confined.v1.ConfinedService.GrantLease:input_type -> argon.confined.v1.GrantLeaseRequest
+	25, // 29: argon.confined.v1.ConfinedService.RenewLease:input_type -> argon.confined.v1.RenewLeaseRequest
+	2,  // 30: argon.confined.v1.ConfinedService.GetRevision:output_type -> argon.confined.v1.GetRevisionResponse
+	4,  // 31: argon.confined.v1.ConfinedService.GetCluster:output_type -> argon.confined.v1.GetClusterResponse
+	6,  // 32: argon.confined.v1.ConfinedService.ListSources:output_type -> argon.confined.v1.ListSourcesResponse
+	8,  // 33: argon.confined.v1.ConfinedService.GetRecord:output_type -> argon.confined.v1.GetRecordResponse
+	10, // 34: argon.confined.v1.ConfinedService.GetCloudInit:output_type -> argon.confined.v1.GetCloudInitResponse
+	12, // 35: argon.confined.v1.ConfinedService.ListEvents:output_type -> argon.confined.v1.ListEventsResponse
+	14, // 36: argon.confined.v1.ConfinedService.UpdateRecords:output_type -> argon.confined.v1.UpdateRecordsResponse
+	16, // 37: argon.confined.v1.ConfinedService.ReportUsage:output_type -> argon.confined.v1.ReportUsageResponse
+	18, // 38: argon.confined.v1.ConfinedService.ReportVolumeStatus:output_type -> argon.confined.v1.ReportVolumeStatusResponse
+	20, // 39: argon.confined.v1.ConfinedService.AppendEvents:output_type -> argon.confined.v1.AppendEventsResponse
+	22, // 40: argon.confined.v1.ConfinedService.StartAppEtcd:output_type -> argon.confined.v1.StartAppEtcdResponse
+	24, // 41: argon.confined.v1.ConfinedService.GrantLease:output_type -> argon.confined.v1.GrantLeaseResponse
+	26, // 42: argon.confined.v1.ConfinedService.RenewLease:output_type -> argon.confined.v1.RenewLeaseResponse
+	30, // [30:43] is the sub-list for method output_type
+	17, // [17:30] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_argon_confined_v1_confined_proto_init() }
@@ -1486,6 +1506,7 @@ func file_argon_confined_v1_confined_proto_init() {
 		(*Record_Volume)(nil),
 		(*Record_Image)(nil),
 		(*Record_Checkpoint)(nil),
+		(*Record_FloatingIp)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

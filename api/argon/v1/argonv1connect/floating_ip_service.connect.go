@@ -57,9 +57,11 @@ type FloatingIPServiceClient interface {
 	CreateFloatingIP(context.Context, *connect.Request[v1.CreateFloatingIPRequest]) (*connect.Response[v1.CreateFloatingIPResponse], error)
 	ListFloatingIPs(context.Context, *connect.Request[v1.ListFloatingIPsRequest]) (*connect.Response[v1.ListFloatingIPsResponse], error)
 	GetFloatingIP(context.Context, *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error)
-	// Changes the target of a floating IP.
+	// Changes the target of a floating IP. The new target's server answers for the address once the
+	// previous server has released it; see FloatingIP.pending_releases.
 	SetFloatingIP(context.Context, *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error)
-	// Removes a floating IP. Afterwards, no server accepts traffic for the address.
+	// Removes a floating IP. The record remains, marked as removing, until its server has released
+	// the address.
 	RemoveFloatingIP(context.Context, *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error)
 }
 
@@ -146,9 +148,11 @@ type FloatingIPServiceHandler interface {
 	CreateFloatingIP(context.Context, *connect.Request[v1.CreateFloatingIPRequest]) (*connect.Response[v1.CreateFloatingIPResponse], error)
 	ListFloatingIPs(context.Context, *connect.Request[v1.ListFloatingIPsRequest]) (*connect.Response[v1.ListFloatingIPsResponse], error)
 	GetFloatingIP(context.Context, *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error)
-	// Changes the target of a floating IP.
+	// Changes the target of a floating IP. The new target's server answers for the address once the
+	// previous server has released it; see FloatingIP.pending_releases.
 	SetFloatingIP(context.Context, *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error)
-	// Removes a floating IP. Afterwards, no server accepts traffic for the address.
+	// Removes a floating IP. The record remains, marked as removing, until its server has released
+	// the address.
 	RemoveFloatingIP(context.Context, *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error)
 }
 

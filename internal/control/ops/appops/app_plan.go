@@ -110,8 +110,8 @@ func checkInstanceSettings(_ *catalog.State, g *argonv1.App) error {
 		return ops.Invalidf("app %s: invalid rebalance policy %d", name, c.GetRebalance())
 	case c.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !ops.IsKnownEnum(c.GetPriority()):
 		return ops.Invalidf("app %s: invalid priority %d", name, c.GetPriority())
-	case !ops.IsKnownEnum(c.GetOnLoss()):
-		return ops.Invalidf("app %s: invalid failover policy %d (want restart or stay)", name, c.GetOnLoss())
+	case !ops.IsKnownEnum(c.GetOnFailure()):
+		return ops.Invalidf("app %s: invalid failover policy %d (want restart or stay)", name, c.GetOnFailure())
 	case stop < machineops.MinStopTimeout || stop > machineops.MaxStopTimeout:
 		return ops.Invalidf("app %s: invalid stop timeout %v (want %v to %v)", name, stop, machineops.MinStopTimeout, machineops.MaxStopTimeout)
 	}

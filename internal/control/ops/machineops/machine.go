@@ -123,7 +123,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := cmp.Or(setDrive(p, st, txn, m, cd, req.GetCd(), false), setDrive(p, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
 		return nil, nil, err
 	}
-	m.Spec.OnLoss = cmp.Or(m.GetSpec().GetOnLoss(), defaultFailoverPolicy(st, m, req))
+	m.Spec.OnFailure = cmp.Or(m.GetSpec().GetOnFailure(), defaultFailoverPolicy(st, m, req))
 	if m.Run.StartOn, err = targetServer(st, req.GetOn()); err != nil {
 		return nil, nil, err
 	}

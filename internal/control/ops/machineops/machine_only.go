@@ -45,7 +45,7 @@ func RejectMachineSettings(_ *catalog.State, g *argonv1.App) error {
 			return ops.Invalidf("%s: %s applies only to virtual machines", is, f.JSONName())
 		}
 	}
-	if spec.GetOnLoss() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME {
+	if spec.GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME {
 		return ops.Invalidf("%s: a container cannot resume from a checkpoint: use the failover policy restart or stay", is)
 	}
 	return nil

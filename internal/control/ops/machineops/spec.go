@@ -89,8 +89,8 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		return ops.Invalidf("machine %s: invalid priority %d", name, s.GetPriority())
 	case len(s.GetAntiAffinity()) > maxAffinityLen || len(s.GetAffinity()) > maxAffinityLen:
 		return ops.Invalidf("machine %s: affinity or anti-affinity group name is too long (limit %d characters)", name, maxAffinityLen)
-	case !ops.IsKnownEnum(s.GetOnLoss()):
-		return ops.Invalidf("machine %s: invalid failover policy %s (want restart, resume or stay)", name, record.FormatEnum(s.GetOnLoss()))
+	case !ops.IsKnownEnum(s.GetOnFailure()):
+		return ops.Invalidf("machine %s: invalid failover policy %s (want restart, resume or stay)", name, record.FormatEnum(s.GetOnFailure()))
 	case stop < MinStopTimeout || stop > MaxStopTimeout:
 		return ops.Invalidf("machine %s: invalid stop timeout %v (want %v to %v)", name, stop, MinStopTimeout, MaxStopTimeout)
 	case every != 0 && every < minCheckpointEvery:

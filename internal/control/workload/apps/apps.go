@@ -172,7 +172,7 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 		m.Spec.Container.Mounts = append(m.Spec.Container.Mounts, MountOf(v))
 	}
 	if machines.HasLocalVolume(st, m) {
-		m.Spec.OnLoss = cmp.Or(m.GetSpec().GetOnLoss(), argonv1.FailoverPolicy_FAILOVER_POLICY_STAY)
+		m.Spec.OnFailure = cmp.Or(m.GetSpec().GetOnFailure(), argonv1.FailoverPolicy_FAILOVER_POLICY_STAY)
 	}
 	return nil
 }
@@ -259,7 +259,7 @@ func CanReload(is, next *argonv1.MachineSpec) bool {
 // controller. Changing such fields does not affect a running instance.
 func SameRuntime(is, next *argonv1.MachineSpec) bool {
 	is = proto.CloneOf(is)
-	is.Rebalance, is.Priority, is.OnLoss = next.GetRebalance(), next.GetPriority(), next.GetOnLoss()
+	is.Rebalance, is.Priority, is.OnFailure = next.GetRebalance(), next.GetPriority(), next.GetOnFailure()
 	return proto.Equal(is, next)
 }
 

@@ -100,7 +100,7 @@ func TestApplySpec(t *testing.T) {
 	if !proto.Equal(m.GetSpec().GetContainer(), want) || !slices.Equal(m.GetSpec().GetVolumeIds(), []string{"v1"}) || m.GetInstanceOf().GetRevision() != 4 {
 		t.Errorf("instance = %v", m)
 	}
-	if got := m.GetSpec().GetOnLoss(); got != argonv1.FailoverPolicy_FAILOVER_POLICY_STAY {
+	if got := m.GetSpec().GetOnFailure(); got != argonv1.FailoverPolicy_FAILOVER_POLICY_STAY {
 		t.Errorf("failover policy with a local volume = %v, want stay", got)
 	}
 	if got := m.GetSpec().GetNetworks()[0].GetAddresses(); !slices.Equal(got, []string{"10.7.0.77"}) {
