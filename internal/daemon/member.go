@@ -88,7 +88,7 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 
 // limitLease returns a callback that undoes the lease extension made for a daemon restart. The
 // callback moves two deadlines back to the end of a normal-length lease. One is the deadline at
-// which the supervisor kills the guests. The other is the deadline at which the kernel stops
+// which the supervisor freezes the guests. The other is the deadline at which the kernel stops
 // answering for the guests' IP addresses.
 func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
 	return func(until time.Duration) error {

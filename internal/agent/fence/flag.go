@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
@@ -30,16 +29,18 @@ func (c *Coordinator) updateExemptions(ctx context.Context, guests []guest) erro
 	flags := c.flags(c.View.State(), guests)
 	var pending []flag
 	err := c.updatePermits(ctx, func(e grounds) {
-		maps.DeleteFunc(e.flags, func(key string, _ bool) bool {
-			return !slices.ContainsFunc(flags, func(f flag) bool { return f.key == key })
-		})
+		gone := maps.Clone(e.flags)
 		for _, f := range flags {
+			delete(gone, f.key)
 			if f.desired != f.recorded || f.desired && !e.flags[f.key] {
 				pending = append(pending, f)
 			}
 			if !f.desired {
 				e.flags[f.key] = false
 			}
+		}
+		for key := range gone {
+			delete(e.flags, key)
 		}
 	})
 	if err != nil || len(pending) == 0 {

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"slices"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -132,6 +133,16 @@ func (o Observation) massExpiry(next Observation, st *catalog.State, now time.Ti
 	}
 	outside := len(affected) - mostInOneZone(st, affected)
 	return outside*massExpiryRatio >= len(affected)
+}
+
+// maySharePartition reports whether a server that has a lease may be in the same network partition as
+// a server that has none. Such servers lose and regain their leases at slightly different times. The
+// first server's lease is therefore either about to expire, or has only just been acquired again.
+func (o Observation) maySharePartition(st *catalog.State, serverID, absentID string, now time.Time) bool {
+	a, absent := o.absent[absentID]
+	leased := o.leases[serverID].at
+	returning := leased.After(a.since) && now.Sub(leased) < GracePeriod(st)
+	return absent && (returning || slices.Contains(o.late, serverID))
 }
 
 // mostInOneZone returns the largest number of the given servers that share a zone at any level of

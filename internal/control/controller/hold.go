@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
@@ -64,6 +65,32 @@ func (p *Planner) waitsForPromises(m *argonv1.Machine) bool {
 	}
 	p.wait()
 	return true
+}
+
+// waitsForReplicas reports whether a machine's failover must wait because it would need a replica that
+// may be partitioned together with the machine's server, and requeues the current record if so. The
+// takeover could not complete, but the new assignment would make the server kill its guest on return.
+func (p *Planner) waitsForReplicas(m *argonv1.Machine) bool {
+	on := m.GetAssignment().GetServerId()
+	if on == "" || !p.appearsLost(on) {
+		return false
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		var live, doubtful int
+		for _, r := range p.st.Volumes.Get(id).GetReplicas() {
+			if !record.InSync(r) || !placement.Alive(p.st, r.GetServerId()) {
+				continue
+			}
+			if live++; p.seen.maySharePartition(p.st, r.GetServerId(), on, p.now) {
+				doubtful++
+			}
+		}
+		if live > 0 && doubtful == live {
+			p.at(p.now.Add(probeInterval))
+			return true
+		}
+	}
+	return false
 }
 
 // interrupted reports whether a machine had a guest on a server that is lost, or from which an

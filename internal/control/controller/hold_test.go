@@ -85,7 +85,58 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// Servers a and b are partitioned together, and a's lease expires first.
+// Server a loses its lease at second 0. Server b has the only other replica unless the row adds c.
+func TestFailoverWaitsForReplicasInTheSamePartition(t *testing.T) {
+	const never = -1
+	for _, tt := range []struct {
+		name     string
+		replicas []string
+		// b is late before second lateUntil, and has no lease from then until second returns.
+		lateUntil, returns int
+		// aReturns is the second at which a has a lease again.
+		aReturns, failsOverAt int
+	}{
+		{"replica is healthy", nil, 0, 0, never, 0},
+		{"replica renews late", nil, 2, 2, never, 2},
+		{"another replica is healthy", []string{"c:in"}, 1, 20, never, 0},
+		{"another replica is out of sync", []string{"c:out"}, 2, 2, never, 2},
+		{"both return, the replica first", nil, 1, 20, 22, never},
+		{"only the replica returns", nil, 1, 20, never, 26},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			f := newFixture("a", "b", "c")
+			f.machine("m", "a", run, running).Spec.VolumeIds = []string{f.attachedDisk("v", append([]string{"a:in", "b:in"}, tt.replicas...)...)}
+			seen, got := f.watched(noon.Add(-time.Second)), never
+			f.dead("a")
+			for second := 0; second < 60 && got == never; second++ {
+				var sig signals
+				switch {
+				case second < tt.lateUntil:
+					sig.late = []string{"b"}
+				case second < tt.returns:
+					f.dead("b")
+				case second == tt.aReturns:
+					f.alive("a")
+				default:
+					f.alive("b")
+				}
+				now := noon.Add(time.Duration(second) * time.Second)
+				seen = seen.observe(f.State, now, sig)
+				for _, a := range Plan(f.Relink(), now, seen, map[string]bool{}) {
+					f.carry(a)
+				}
+				if f.Machines.Get("m").GetAssignment().GetServerId() != "a" {
+					got = second
+				}
+			}
+			if got != tt.failsOverAt {
+				t.Errorf("failed over at second %d, want %d", got, tt.failsOverAt)
+			}
+		})
+	}
+}
+
+// Servers a and b are partitioned together, and the controller does not know that b is late.
 func TestHoldOutlastsReassignment(t *testing.T) {
 	for name, end := range map[string]func(fixture){
 		"former server returns":    func(f fixture) { f.alive("a") },

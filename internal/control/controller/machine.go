@@ -139,6 +139,9 @@ func (p *Planner) place(m *argonv1.Machine) {
 		p.putMachine(m, next, "is waiting: "+waits, events...)
 		return
 	}
+	if p.waitsForReplicas(m) {
+		return
+	}
 	placed, policyEvents := p.onFailure(next)
 	serverID, err := machines.Place(p.ledger, placed)
 	if err != nil {

@@ -24,6 +24,8 @@ type Observation struct {
 	// absent holds the servers that have no lease, by ID.
 	absent map[string]absence
 	grace  grace
+	// late lists the servers whose leases are about to expire.
+	late []string
 }
 
 // sighting records when the current version of a record was first seen.
@@ -57,6 +59,7 @@ func (o Observation) observe(st *catalog.State, now time.Time, sig signals) Obse
 		leases:      make(map[string]sighting, st.Leases.Len()),
 		checkpoints: map[string]sighting{},
 		absent:      map[string]absence{},
+		late:        sig.late,
 	}
 	settled := false
 	for id, l := range st.Leases.All() {
