@@ -1,10 +1,11 @@
 package host
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"strings"
+
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 // BootID returns the kernel's boot ID.
@@ -23,16 +24,9 @@ func ProcessID(pid int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	stat, err := procstat.Read(pid)
 	if err != nil {
 		return "", fmt.Errorf("read start time of process %d: %w", pid, err)
 	}
-	// The start time is field 22 in proc_pid_stat(5). Field 2, the command name, is in parentheses
-	// and may contain spaces.
-	const startTime = 22 - 3
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-	if len(fields) <= startTime {
-		return "", fmt.Errorf("read start time of process %d: too few fields in %q", pid, stat)
-	}
-	return fmt.Sprintf("%s/%d/%s", boot, pid, fields[startTime]), nil
+	return fmt.Sprintf("%s/%d/%d", boot, pid, stat.StartTime), nil
 }

@@ -130,32 +130,6 @@ func TestFreezeAndThaw(t *testing.T) {
 	})
 }
 
-func TestParseStat(t *testing.T) {
-	for _, c := range []struct {
-		stat   string
-		state  byte
-		parent int
-		ok     bool
-	}{
-		{"12 (argon) S 7 12 12 0", 'S', 7, true},
-		{"12 (a) b) R 1 (x) T 7 12", 'T', 7, true},
-		{"12 (", 0, 0, false},
-		{"", 0, 0, false},
-		{"12 (a) SS 7", 0, 0, false},
-		{"12 (a) S x", 'S', 0, false},
-	} {
-		state, parent, ok := parseStat([]byte(c.stat))
-		if ok != c.ok || ok && (state != c.state || parent != c.parent) {
-			t.Errorf("%q: %q, %d, %v", c.stat, state, parent, ok)
-		}
-	}
-}
-
-func FuzzParseStat(f *testing.F) {
-	f.Add([]byte("12 (argon) S 7 12"))
-	f.Fuzz(func(_ *testing.T, stat []byte) { parseStat(stat) })
-}
-
 func TestPlan(t *testing.T) {
 	short, err := os.MkdirTemp("", "argon-")
 	if err != nil {

@@ -1,7 +1,6 @@
 package devcluster
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 // markEnv is the environment variable that identifies a server's processes. They all inherit it, so
@@ -76,15 +76,11 @@ func allPIDs() ([]int, error) {
 // readProcess reads a process's details. It returns false if the process has exited or is a zombie.
 func readProcess(pid int, mark string) (process, bool) {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
-	stat, err := os.ReadFile(filepath.Join(dir, "stat"))
-	if err != nil {
+	stat, err := procstat.Read(pid)
+	if err != nil || stat.Exited() {
 		return process{}, false
 	}
-	p := process{pid: pid}
-	var ok bool
-	if p.state, p.parent, ok = parseStat(stat); !ok || p.state == 'Z' || p.state == 'X' {
-		return process{}, false
-	}
+	p := process{pid: pid, state: stat.State, parent: stat.Parent}
 	// Ignore the error. The environment of another user's process is unreadable, but such a process
 	// is not part of the server.
 	environ, _ := os.ReadFile(filepath.Join(dir, "environ"))
@@ -92,18 +88,6 @@ func readProcess(pid int, mark string) (process, bool) {
 	cmdline, _ := os.ReadFile(filepath.Join(dir, "cmdline"))
 	p.part = partOf(strings.Split(string(cmdline), "\x00"))
 	return p, true
-}
-
-// parseStat extracts the state and the parent PID from /proc/PID/stat. These fields follow the
-// command name, which may contain any character, including parentheses.
-func parseStat(stat []byte) (state byte, parent int, ok bool) {
-	_, after, found := bytes.Cut(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" "))
-	fields := bytes.Fields(after)
-	if !found || len(fields) < 2 || len(fields[0]) != 1 {
-		return 0, 0, false
-	}
-	parent, err := strconv.Atoi(string(fields[1]))
-	return fields[0][0], parent, err == nil
 }
 
 func partOf(args []string) Part {

@@ -352,16 +352,20 @@ func (t *Tree) killGroups() error {
 	if t.dirs.V2 != "" {
 		return write(t.dirs.V2, "cgroup.kill", "1")
 	}
-	var errs error
+	return t.eachGroup((*Group).Kill)
+}
+
+// eachGroup calls do for every group of the tree, and returns all errors.
+func (t *Tree) eachGroup(do func(*Group) error) error {
 	dir := t.anyDir()
 	if dir == "" {
 		return nil
 	}
-	entries, err := os.ReadDir(dir)
+	entries, errs := os.ReadDir(dir)
 	for _, e := range entries {
 		if e.IsDir() {
-			errs = errors.Join(errs, (&Group{tree: t, name: e.Name()}).Kill())
+			errs = errors.Join(errs, do(&Group{tree: t, name: e.Name()}))
 		}
 	}
-	return errors.Join(err, errs)
+	return errs
 }

@@ -6,7 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 // This file uses the cgroup freezer (Documentation/admin-guide/cgroup-v2.rst, "cgroup.freeze").
@@ -55,12 +60,72 @@ func (g *Group) Runnable() (bool, error) {
 		return false, ignoreNotExist(err)
 	}
 	return slices.ContainsFunc(pids, func(pid int) bool {
-		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // The pattern is valid.
-		return slices.ContainsFunc(threads, func(path string) bool {
-			stat, err := os.ReadFile(path)
-			return err == nil && stateOf(stat) == "R"
-		})
+		return slices.ContainsFunc(procstat.Threads(pid), func(s procstat.Stat) bool { return s.State == 'R' })
 	}), nil
+}
+
+// KillRunnable kills each group that has a runnable thread, or whose threads cannot be listed. In a
+// frozen tree, these are the groups for which the freeze cannot be shown to hold.
+func (t *Tree) KillRunnable() error {
+	return t.eachGroup(func(g *Group) error {
+		if runnable, err := g.Runnable(); err == nil && !runnable {
+			return nil
+		}
+		return ignoreNotExist(g.Kill())
+	})
+}
+
+// AbortStarts aborts each Group.Start of the process with PID parent that is stuck in the frozen
+// tree. The start fails, or its process is killed before it has executed its program.
+//
+// Go forks with vfork semantics, and the forking thread cannot be preempted until the child has
+// called execve. A child that is frozen before then blocks its whole parent, at the latest at the
+// next garbage collection.
+func (t *Tree) AbortStarts(parent int) error {
+	return t.eachGroup(func(g *Group) error { return ignoreNotExist(g.abortStart(parent)) })
+}
+
+func (g *Group) abortStart(parent int) error {
+	pids, err := processes(filepath.Join(g.tree.anyDir(), g.name))
+	started := func(pid int) bool {
+		s, err := procstat.Read(pid)
+		return pid != parent && (err != nil || s.Parent != parent || !s.BeforeExec)
+	}
+	switch {
+	case err != nil || len(pids) == 0 || slices.ContainsFunc(pids, started):
+		return err
+	case g.tree.dirs.V2 != "":
+		return g.kill()
+	}
+	return g.abortStartV1(parent)
+}
+
+// abortStartV1 aborts a start under the v1 freezer, which also freezes the forking thread and keeps
+// a killed child from exiting. Both must therefore leave the freezer cgroup. The thread is first
+// forbidden to fork, because its child would be outside the freezer's reach.
+func (g *Group) abortStartV1(parent int) error {
+	dirs := g.tree.dirs.V1
+	if dirs[pidsController] == "" {
+		return fmt.Errorf("abort the start of %s: the pids controller is unavailable", g.name)
+	}
+	if err := write(filepath.Join(dirs[pidsController], g.name), "pids.max", "0"); err != nil {
+		return err
+	}
+	tasks, err := readIDs(filepath.Join(dirs[freezer], g.name), "tasks")
+	if err != nil {
+		return err
+	}
+	for _, id := range tasks {
+		if unix.Tgkill(parent, id, 0) != nil { // The task is the child, not a thread of the parent.
+			if err := ignoreESRCH(unix.Kill(id, unix.SIGKILL)); err != nil {
+				return fmt.Errorf("kill process %d: %w", id, err)
+			}
+		}
+		if err := ignoreESRCH(write(filepath.Dir(dirs[freezer]), "tasks", strconv.Itoa(id))); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Frozen reports whether a process is in a cgroup that has been told to freeze, or in a child of

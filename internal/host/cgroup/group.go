@@ -1,7 +1,6 @@
 package cgroup
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -16,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 // Group is the cgroup of one process and its descendants. It is safe for concurrent use.
@@ -301,23 +301,19 @@ func (g *Group) empty() bool {
 
 // isAlive reports whether a process exists and is not a zombie.
 func isAlive(pid int) bool {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	stat, err := procstat.Read(pid)
 	if err != nil {
 		return !errors.Is(err, os.ErrNotExist) && !errors.Is(err, unix.ESRCH)
 	}
-	state := stateOf(stat)
-	return state != "Z" && state != "X"
-}
-
-// stateOf returns the state field of /proc/PID/stat, such as "R", or "" if there is none.
-func stateOf(stat []byte) string {
-	state, _, _ := strings.Cut(strings.TrimSpace(string(stat[bytes.LastIndexByte(stat, ')')+1:])), " ")
-	return state
+	return !stat.Exited()
 }
 
 // processes returns the PIDs in the cgroup at dir, excluding its child cgroups.
-func processes(dir string) ([]int, error) {
-	data, err := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
+func processes(dir string) ([]int, error) { return readIDs(dir, "cgroup.procs") }
+
+// readIDs reads a cgroup interface file that lists process or thread IDs.
+func readIDs(dir, name string) ([]int, error) {
+	data, err := os.ReadFile(filepath.Join(dir, name))
 	if err != nil {
 		return nil, fmt.Errorf("list cgroup processes: %w", err)
 	}

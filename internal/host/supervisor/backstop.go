@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"context"
+	"os"
 	"sync"
 	"time"
 
@@ -103,8 +104,8 @@ func (c *Client) startBackstop(ctx context.Context) error {
 }
 
 // checkSupervisor asks the supervisor to enforce the fence, and keeps the guests frozen while the
-// response is overdue. It kills them if the supervisor stays silent for freezeTimeout. Errors are
-// ignored because nothing else can be tried here; the watchdog is the fallback.
+// response is overdue. Errors are ignored because nothing else can be tried here; the watchdog is
+// the fallback.
 func (c *Client) checkSupervisor(ctx context.Context, groups *cgroup.Tree) {
 	answered := make(chan error, 1)
 	c.reading.Go(func() {
@@ -119,13 +120,27 @@ func (c *Client) checkSupervisor(ctx context.Context, groups *cgroup.Tree) {
 	if groups.Freeze() != nil {
 		_ = groups.KillAll()
 	}
-	select {
-	case err := <-answered:
-		if err == nil {
-			_ = groups.Thaw()
+	if superviseFreeze(groups, os.Getppid(), answered, time.After(freezeTimeout)) == nil {
+		_ = groups.Thaw()
+	}
+}
+
+// superviseFreeze waits for the supervisor's response while the guests' parent cgroup is frozen, and
+// returns the response's error. Meanwhile it aborts the starts of new guests, which would block the
+// supervisor. At the timeout it kills the guests that the freeze has not stopped. The others stay
+// frozen for as long as the supervisor is silent.
+func superviseFreeze(groups *cgroup.Tree, supervisorPID int, answered <-chan error, timeout <-chan time.Time) error {
+	for pause := backstopDelay; ; pause = min(2*pause, time.Second) {
+		abortErr := groups.AbortStarts(supervisorPID)
+		select {
+		case err := <-answered:
+			return err
+		case <-time.After(pause):
+		case <-timeout:
+			// A start that cannot be aborted would block the supervisor forever.
+			if abortErr != nil || groups.KillRunnable() != nil {
+				_ = groups.KillAll()
+			}
 		}
-	case <-time.After(freezeTimeout):
-		_ = groups.KillAll()
-		<-answered
 	}
 }

@@ -266,8 +266,9 @@ func (g *supervisor) runDaemon(ctx context.Context) error {
 	err = cmd.Wait()
 	close(ended)
 	_ = ours.Close()
-	serving.Wait()
-	// The daemon's backstop may have frozen all guests, and can no longer undo that.
+	defer serving.Wait()
+	// The daemon's backstop may have frozen all guests, and can no longer undo that. A pending start
+	// request cannot finish before the thaw.
 	g.enforce()
 	if err := g.guests.opts.Tree.Thaw(); err != nil {
 		g.opts.Log.Error("failed to thaw the guests' parent cgroup", "err", err)

@@ -3,6 +3,7 @@ package supervisor
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -23,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 // The tests use real processes: the test binary re-executes itself as the supervisor or the daemon.
@@ -158,6 +160,14 @@ func executeCommand(c *Client, dir string, words []string) string {
 		var pid int
 		if pid, err = c.Start(ctx, proc.Process{ID: arg(1), Path: "sleep", Args: []string{"3600"}, Dir: dir, LogPath: filepath.Join(dir, arg(1)+".log")}); err == nil {
 			return strconv.Itoa(pid)
+		}
+	case "begin": // Start a guest without waiting for the supervisor.
+		go executeCommand(c, dir, []string{"start", arg(1)})
+	case "groups":
+		var about About
+		if about, err = c.About(ctx); err == nil {
+			dirs, _ := json.Marshal(about.Groups)
+			return string(dirs)
 		}
 	case "run": // Run a program with arguments.
 		var pid int
@@ -347,12 +357,8 @@ func (w *harness) waitFenced(pid int) {
 }
 
 func alive(pid int) bool {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return false
-	}
-	state := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))[0]
-	return state != "Z" && state != "X"
+	stat, err := procstat.Read(pid)
+	return err == nil && !stat.Exited()
 }
 
 func (w *harness) signal(pid int, s unix.Signal) {

@@ -2,15 +2,13 @@ package qemu
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/argon-cluster/argon/internal/host/procstat"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -52,23 +50,8 @@ func (r *runControl) Status(ctx context.Context) (hypervisor.Status, error) {
 // isStopped reports whether a signal has stopped all threads of a process (state T in
 // proc_pid_stat(5)). Threads stopped by a debugger are in a different state.
 func isStopped(pid int) bool {
-	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
-	if err != nil || len(threads) == 0 {
-		return false
-	}
-	for _, path := range threads {
-		stat, err := os.ReadFile(path)
-		if err != nil {
-			return false
-		}
-		// Find the state field after the last ')', because the parenthesized command name that
-		// precedes it can contain any character.
-		_, after, _ := strings.Cut(string(stat[strings.LastIndexByte(string(stat), ')')+1:]), " ")
-		if !strings.HasPrefix(after, "T ") {
-			return false
-		}
-	}
-	return true
+	threads := procstat.Threads(pid)
+	return len(threads) > 0 && !slices.ContainsFunc(threads, func(s procstat.Stat) bool { return s.State != 'T' })
 }
 
 func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
