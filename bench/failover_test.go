@@ -1,10 +1,7 @@
 package bench_test
 
 import (
-	"bytes"
 	"flag"
-	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -105,7 +102,7 @@ func waitForGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Se
 			pids, err := s.PIDs(devcluster.Guests)
 			must(b, err)
 			for _, pid := range pids {
-				if runsMachine(pid) && counts(s, pid) {
+				if counts(s, pid) {
 					return s
 				}
 			}
@@ -114,11 +111,4 @@ func waitForGuest(b *testing.B, c *harness.Cluster, counts func(s *devcluster.Se
 	}
 	b.Fatal("the machine did not start on another server")
 	return nil
-}
-
-// runsMachine reports whether a process is a machine's QEMU. A server that has just started also
-// runs short-lived helpers, such as qemu --version.
-func runsMachine(pid int) bool {
-	cmdline, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // The process may have exited.
-	return bytes.Contains(cmdline, []byte("\x00guest="))
 }

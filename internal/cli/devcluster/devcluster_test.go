@@ -130,6 +130,24 @@ func TestFreezeAndThaw(t *testing.T) {
 	})
 }
 
+func TestClassifyHelpers(t *testing.T) {
+	var got []Part
+	for _, p := range classifyHelpers([]process{
+		{pid: 10, parent: 1, part: Supervisor},
+		{pid: 11, parent: 10, part: Daemon},
+		{pid: 12, parent: 13, part: Guests}, // the daemon's grandchild
+		{pid: 13, parent: 11, part: Guests},
+		{pid: 14, parent: 10, part: Guests},
+		{pid: 15, parent: 14, part: Guests},
+		{pid: 16, parent: 1, part: Guests}, // outlived the supervisor
+	}) {
+		got = append(got, p.part)
+	}
+	if want := []Part{Supervisor, Daemon, Helpers, Helpers, Guests, Guests, Guests}; !slices.Equal(got, want) {
+		t.Errorf("parts = %v, want %v", got, want)
+	}
+}
+
 func TestPlan(t *testing.T) {
 	short, err := os.MkdirTemp("", "argon-")
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -16,15 +17,26 @@ func TestFrozenGuest(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("cgroups need root")
 	}
+	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	if err != nil {
+		t.Fatal(err)
+	}
+	testFrozenGuest(t, string(mounts))
+	if _, err := os.Stat("/sys/fs/cgroup/freezer/tasks"); err == nil {
+		t.Run("cgroup v1", func(t *testing.T) { testFrozenGuest(t, strings.ReplaceAll(string(mounts), " - cgroup2 ", " - hidden ")) })
+	}
+}
+
+func testFrozenGuest(t *testing.T, mounts string) {
 	c := newCluster(state{Servers: []serverState{{Name: "s1", Dir: t.TempDir()}}}, nil)
 	s := c.servers[0]
-	tree, err := cgroup.Open(cgroup.Options{Name: cgroup.ServerName(s.Dir)})
+	tree, err := cgroup.Open(cgroup.Options{Name: cgroup.ServerName(s.Dir), Mounts: mounts})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer tree.Close()
-	if tree.Dirs().V2 == "" {
-		t.Skip("needs root on a host with a writable cgroup v2 hierarchy")
+	if tree.Dirs().V2 == "" && tree.Dirs().V1["freezer"] == "" {
+		t.Skip("needs root on a host with a writable cgroup freezer")
 	}
 	group, err := tree.Create("guest")
 	if err != nil {

@@ -29,13 +29,13 @@ const (
 	Supervisor Part = "supervisor"
 	Daemon     Part = "daemon"
 	Guests     Part = "guests"
-	// Probe is the short-lived guest that a daemon runs to detect which hardware acceleration is
-	// available to the hypervisor.
-	Probe Part = "probe"
+	// Helpers are the programs that the daemon runs itself, such as the QEMU that detects hardware
+	// acceleration. Guests are started by the supervisor.
+	Helpers Part = "helpers"
 )
 
 // Parts lists all parts.
-var Parts = []Part{Supervisor, Daemon, Guests, Probe}
+var Parts = []Part{Supervisor, Daemon, Guests, Helpers}
 
 // process is one process of a server.
 type process struct {
@@ -55,7 +55,7 @@ func processesOf(mark string) ([]process, error) {
 			all = append(all, p)
 		}
 	}
-	return withDescendants(all), err
+	return classifyHelpers(withDescendants(all)), err
 }
 
 // allPIDs returns the PIDs of all processes on the host.
@@ -97,9 +97,27 @@ func partOf(args []string) Part {
 	case slices.Contains(args, "server"):
 		return Supervisor
 	case slices.Contains(args, "-nodefaults") && !slices.Contains(args, "-name"):
-		return Probe
+		return Helpers // QEMU without a machine
 	}
 	return Guests
+}
+
+// classifyHelpers marks the daemon's descendants as helpers. Their arguments do not distinguish them
+// from the processes of a container.
+func classifyHelpers(all []process) []process {
+	byPID := make(map[int]*process)
+	for i := range all {
+		byPID[all[i].pid] = &all[i]
+	}
+	for changed := true; changed; {
+		changed = false
+		for _, p := range byPID {
+			if parent := byPID[p.parent]; p.part == Guests && parent != nil && (parent.part == Daemon || parent.part == Helpers) {
+				p.part, changed = Helpers, true
+			}
+		}
+	}
+	return all
 }
 
 // withDescendants returns the processes that carry the server's marker in their environment, and
@@ -170,9 +188,29 @@ func kill(ctx context.Context, mark string, parts []Part) error {
 			return err
 		}
 	}
+	for _, p := range frozen {
+		if err := thawV1(p.pid, mark); err != nil {
+			return err
+		}
+	}
 	for _, e := range ends {
 		if err := waitExited(ctx, e); err != nil {
 			return fmt.Errorf("wait for processes of %s to exit: %w", mark, err)
+		}
+	}
+	return nil
+}
+
+// thawV1 thaws the server's cgroup v1 freezer groups that contain a killed process. Unlike the v2
+// freezer, the v1 freezer delays even SIGKILL.
+func thawV1(pid int, mark string) error {
+	groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid)) // The process may have exited.
+	_, group, _ := strings.Cut(string(groups), ":freezer:")
+	group, _, _ = strings.Cut(group, "\n")
+	for ; strings.Contains(group, cgroup.ServerName(mark)); group = filepath.Dir(group) {
+		err := os.WriteFile(filepath.Join("/sys/fs/cgroup/freezer", group, "freezer.state"), []byte("THAWED"), 0)
+		if err != nil && !errors.Is(err, os.ErrNotExist) && !errors.Is(err, unix.ENODEV) { // The group may have been removed.
+			return fmt.Errorf("thaw process %d: %w", pid, err)
 		}
 	}
 	return nil
