@@ -91,6 +91,7 @@ func TestOutages(t *testing.T) {
 			{name: "server isolated", fault: homeIsolated, expect: isTakenOver},
 			{name: "stopped while frozen", fault: homeIsolated, expect: stopsWhileFrozen},
 			{name: "removed while frozen", fault: homeIsolated, expect: isRemovedWhileFrozen},
+			{name: "clocks of all servers stepped", fault: allClocksStepped, lasts: time.Minute, expect: isNeverFenced},
 			{name: "host oversubscribed", fault: oversubscribed, lasts: 10 * time.Minute, expect: keepsMemory},
 		}, safetyScenarios()...)},
 		{"one voter", upOneVoter, []outageScenario{
@@ -139,6 +140,8 @@ func safetyScenarios() []outageScenario {
 		{name: "daemon stopped", fault: homeStopped(devcluster.Daemon)},
 		{name: "supervisor stopped", fault: homeStopped(devcluster.Supervisor)},
 		{name: "server stopped", fault: homeStopped()},
+		{name: "clock stepped forwards", fault: homeClockStepped(clockStep)},
+		{name: "clock stepped backwards", fault: homeClockStepped(-clockStep)},
 	} {
 		// The fault lasts long enough for promises to expire and a takeover to complete.
 		scenarios = append(scenarios, outageScenario{name: f.name + " alone", fault: f.fault, lasts: 2 * time.Minute, expect: recovers})

@@ -42,9 +42,9 @@ func Root(t testing.TB) string {
 }
 
 var (
-	buildOnce sync.Once
-	binary    string
-	errBuild  error
+	buildOnce  sync.Once
+	binaryPath string
+	errBuild   error
 )
 
 // Binary builds argon once for all tests of a package.
@@ -52,19 +52,19 @@ func Binary(t testing.TB) string {
 	t.Helper()
 	root := Root(t)
 	buildOnce.Do(func() {
-		binary = filepath.Join(root, "build", "test", "argon")
+		binaryPath = filepath.Join(root, "build", "test", "argon")
 		tags := "within"
 		if catalog.Lags {
 			tags += ",lag"
 		}
-		within, argon := exec.Command("make", "within"), Build(binary, "-tags", tags)
+		within, argon := exec.Command("make", "within"), Build(binaryPath, "-tags", tags)
 		within.Dir, argon.Dir = root, root
-		errBuild = Make(binary, within, argon)
+		errBuild = Make(binaryPath, within, argon)
 	})
 	if errBuild != nil {
 		t.Fatal(errBuild)
 	}
-	return binary
+	return binaryPath
 }
 
 // Build returns a command that builds argon from the tree in its working directory. It uses the

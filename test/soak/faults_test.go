@@ -9,11 +9,20 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
 )
 
 // fullDiskFreeBytes is the space left on a disk by the Full fault. It is less than the reserve that
 // replicas keep free, but enough for the catalog.
 const fullDiskFreeBytes = 40 << 20
+
+var clockOffsets = map[Fault]time.Duration{ClockForward: 90 * time.Minute, ClockBackward: -90 * time.Minute}
+
+// clockStep is an interval of real time during which a server's clock had an offset.
+type clockStep struct {
+	offset     time.Duration
+	began, end time.Time
+}
 
 // event is the start or the end of a fault.
 type event struct {
@@ -92,6 +101,11 @@ func (w *soakEnv) inject(ctx context.Context, step Step, on []*devcluster.Server
 		return on[0].Kill(ctx, devcluster.Daemon)
 	case Pause:
 		return on[0].Pause(ctx)
+	case PauseDaemon:
+		return on[0].Pause(ctx, devcluster.Daemon)
+	case ClockForward, ClockBackward:
+		w.clockStepped[on[0].Name] = time.Now()
+		return harness.SetClockOffset(ctx, on[0], clockOffsets[step.Fault])
 	case Cut:
 		return on[0].Cut(ctx)
 	case Part:
@@ -130,8 +144,12 @@ func (w *soakEnv) revert(ctx context.Context, step Step, on []*devcluster.Server
 		rng := rand.New(rand.NewPCG(w.seed, uint64(step.At)))
 		rng.Shuffle(len(on), func(i, k int) { on[i], on[k] = on[k], on[i] })
 		return w.start(ctx, rng, on)
-	case Pause:
+	case Pause, PauseDaemon:
 		return on[0].Resume()
+	case ClockForward, ClockBackward:
+		err := harness.SetClockOffset(ctx, on[0], 0)
+		w.clockSteps = append(w.clockSteps, clockStep{offset: clockOffsets[step.Fault], began: w.clockStepped[on[0].Name], end: time.Now()})
+		return err
 	case Cut:
 		return on[0].Heal(ctx)
 	case Part:
@@ -145,7 +163,7 @@ func (w *soakEnv) revert(ctx context.Context, step Step, on []*devcluster.Server
 	case Catalog:
 		return w.FreeCatalog(ctx)
 	case Partial:
-		return w.UnmuteAll(ctx) // No other fault is active.
+		return w.UnmuteAll(ctx) // No other partition is active.
 	case Overload:
 		w.endOverload()
 	}

@@ -10,9 +10,10 @@ import (
 // server took it over. noun is "machine" or "instance".
 func (w *soakEnv) checkRestarts(noun, name string, restarts []Restart) {
 	var placements []Incident
-	for _, e := range w.Events(w.S(1), noun+"-placed", w.began) {
+	for _, e := range w.Events(w.S(1), noun+"-placed", time.Unix(0, 0)) {
 		if server, ok := strings.CutPrefix(e.GetMessage(), "starting on "); ok && e.GetSubjectName() == name {
-			placements = append(placements, Incident{Server: server, Began: e.GetTime().AsTime(), End: e.GetTime().AsTime()})
+			at := w.realTime(e.GetTime().AsTime())
+			placements = append(placements, Incident{Server: server, Began: at, End: at})
 		}
 	}
 	for _, r := range restarts {
@@ -22,6 +23,16 @@ func (w *soakEnv) checkRestarts(noun, name string, restarts []Restart) {
 		}
 	}
 	w.logf("%s: restarted %d times", name, len(restarts))
+}
+
+// realTime corrects a timestamp that may come from a stepped clock.
+func (w *soakEnv) realTime(stamp time.Time) time.Time {
+	for _, step := range w.clockSteps {
+		if at := stamp.Add(-step.offset); !at.Before(step.began) && !at.After(step.end) {
+			return at
+		}
+	}
+	return stamp
 }
 
 func TestRestartJustified(t *testing.T) {

@@ -3,6 +3,7 @@ package soak
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 )
@@ -26,6 +27,16 @@ const (
 	Catalog  Fault = "hang catalog"      // make etcd's disk hang on all voters
 	Partial  Fault = "partial partition" // partition one server from all but one of the others
 	Overload Fault = "oversubscribe"     // run 20 busy processes per CPU
+
+	PauseDaemon   Fault = "pause daemon"         // pause only the daemon, then resume it
+	ClockForward  Fault = "step clock forwards"  // step a server's wall clock forwards, then back
+	ClockBackward Fault = "step clock backwards" // step a server's wall clock backwards, then back
+)
+
+// outages take down the control plane. Half of them overlap with one of the duringOutage faults.
+var (
+	outages      = []Fault{Quorum, CutAll, Catalog}
+	duringOutage = []Fault{Partial, Mute, Pause, PauseDaemon, ClockForward, ClockBackward}
 )
 
 // weights gives the relative frequency of each fault.
@@ -47,6 +58,9 @@ var weights = []struct {
 	{Catalog, 2},
 	{Partial, 2},
 	{Overload, 1},
+	{PauseDaemon, 2},
+	{ClockForward, 2},
+	{ClockBackward, 2},
 }
 
 // Step is one fault of a schedule.
@@ -72,8 +86,8 @@ const (
 )
 
 // Schedule plans faults for the given number of servers and duration. The result is deterministic
-// for a seed. A fault that affects most of the servers never overlaps with another fault. At all
-// other times, at most two servers are affected.
+// for a seed. A fault that affects most of the servers overlaps with no other fault, except that one
+// fault may begin during an outage. At all other times, at most two servers are affected.
 func Schedule(seed uint64, servers int, during time.Duration) []Step {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	var steps []Step
@@ -86,8 +100,11 @@ func Schedule(seed uint64, servers int, during time.Duration) []Step {
 		s.Servers = rng.Perm(servers)[:affectedCount(s.Fault, servers)]
 		if len(s.Servers) > 2 {
 			s.At = max(s.At, lastEnd(steps)+time.Second)
-			alone = s.At + s.Lasts + recoveryPeriod
 			steps = append(steps, s)
+			if slices.Contains(outages, s.Fault) && rng.IntN(2) == 0 {
+				steps = append(steps, overlapping(rng, s, servers))
+			}
+			alone = lastEnd(steps) + recoveryPeriod
 			continue
 		}
 		if s.Fault == Daemon {
@@ -98,6 +115,18 @@ func Schedule(seed uint64, servers int, during time.Duration) []Step {
 		}
 	}
 	return steps
+}
+
+// overlapping returns a fault that begins in the middle of an outage and outlasts it.
+func overlapping(rng *rand.Rand, outage Step, servers int) Step {
+	s := Step{At: outage.At + outage.Lasts/2, Lasts: outage.Lasts, Fault: duringOutage[rng.IntN(len(duringOutage))]}
+	order := rng.Perm(servers)
+	if outage.Fault == Quorum { // The first server must be alive.
+		i := slices.IndexFunc(order, func(n int) bool { return !slices.Contains(outage.Servers, n) })
+		order[0], order[i] = order[i], order[0]
+	}
+	s.Servers = order[:affectedCount(s.Fault, servers)]
+	return s
 }
 
 func draw(rng *rand.Rand) Fault {

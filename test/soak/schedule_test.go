@@ -2,6 +2,7 @@ package soak
 
 import (
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -17,6 +18,12 @@ func TestSchedule(t *testing.T) {
 			t.Fatal("the same seed produced a different schedule")
 		}
 		for i, s := range steps {
+			if i > 0 && beginsDuring(s, steps[i-1]) {
+				if outage := steps[i-1]; outage.Fault == Quorum && slices.Contains(outage.Servers, s.Servers[0]) {
+					t.Fatalf("%v hits a server that is dead after %v", s, outage)
+				}
+				continue
+			}
 			hit := make(map[int]int)
 			for _, other := range steps[:i] {
 				if other.At > s.At {
@@ -44,10 +51,23 @@ func TestSchedule(t *testing.T) {
 	})
 }
 
+// beginsDuring reports whether s is a fault that may overlap with an outage, and does so.
+func beginsDuring(s, outage Step) bool {
+	return slices.Contains(outages, outage.Fault) && slices.Contains(duringOutage, s.Fault) &&
+		s.At > outage.At && s.At < outage.At+outage.Lasts
+}
+
 func TestScheduleHasEveryFault(t *testing.T) {
-	seen := make(map[Fault]int)
-	for _, s := range Schedule(1, 5, 24*time.Hour) {
+	seen, overlaps := make(map[Fault]int), make(map[[2]Fault]bool)
+	steps := Schedule(1, 5, 24*time.Hour)
+	for i, s := range steps {
 		seen[s.Fault]++
+		if i > 0 && beginsDuring(s, steps[i-1]) {
+			overlaps[[2]Fault{s.Fault, steps[i-1].Fault}] = true
+		}
+	}
+	if want := len(outages) * len(duringOutage); len(overlaps) != want {
+		t.Errorf("%d combinations of a fault and an outage were scheduled, want %d: %v", len(overlaps), want, overlaps)
 	}
 	for _, w := range weights {
 		if seen[w.fault] == 0 {

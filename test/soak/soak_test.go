@@ -47,9 +47,11 @@ type soakEnv struct {
 
 	// cuts counts the power cuts after which only flushed data is guaranteed.
 	cuts atomic.Uint64
-	// kills and endOverload belong to the goroutine that runs the schedule.
-	kills       []Incident
-	endOverload func()
+	// The next four fields belong to the goroutine that runs the schedule.
+	kills        []Incident
+	endOverload  func()
+	clockStepped map[string]time.Time // start of each server's latest clock step
+	clockSteps   []clockStep          // steps that have ended
 
 	mu           sync.Mutex
 	activeFaults map[string]int // number of active faults per server
@@ -74,7 +76,7 @@ func TestSoak(t *testing.T) {
 	t.Logf("to reproduce: make soak MINUTES=%v SEED=%d", *minutes, *seed)
 	w := &soakEnv{
 		Cluster: harness.Up(t, devcluster.Options{Servers: servers, Netns: true, Disk: diskSize, CatalogDisk: true}),
-		seed:    *seed, began: time.Now(), activeFaults: make(map[string]int),
+		seed:    *seed, began: time.Now(), activeFaults: make(map[string]int), clockStepped: make(map[string]time.Time),
 	}
 	w.Argon(w.S(1), "cluster", "set", "--balance", "replicas") // the default setting, which most tests turn off
 	for i, replicas := range []int{2, 3, 2} {
