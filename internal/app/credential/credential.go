@@ -43,8 +43,8 @@ const (
 	validity      = 72 * time.Hour
 	renewInterval = 24 * time.Hour
 	// backdate is the amount by which a certificate's NotBefore time precedes the time of issue. It
-	// allows for peers whose clocks are behind.
-	backdate = time.Hour
+	// allows for peers whose clocks are behind, by as much as the servers' own certificates do.
+	backdate = 24 * time.Hour
 )
 
 // CA signs certificates for all apps in a cluster. The CA is not stored: every server with the vote

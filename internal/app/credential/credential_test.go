@@ -73,7 +73,7 @@ func TestCertificate(t *testing.T) {
 	}{
 		{"CA derived on another server", "key", "web-2", 0, true},
 		{"address", "key", "10.7.0.2", 0, true},
-		{"slow clock", "key", "web", -30 * time.Minute, true},
+		{"slow clock", "key", "web", -23 * time.Hour, true},
 		{"one missed renewal", "key", "web", 71 * time.Hour, true},
 		{"expired", "key", "web", 73 * time.Hour, false},
 		{"another name", "key", "db", 0, false},

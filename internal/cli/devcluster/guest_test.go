@@ -23,7 +23,9 @@ func TestFrozenGuest(t *testing.T) {
 	}
 	testFrozenGuest(t, string(mounts))
 	if _, err := os.Stat("/sys/fs/cgroup/freezer/tasks"); err == nil {
-		t.Run("cgroup v1", func(t *testing.T) { testFrozenGuest(t, strings.ReplaceAll(string(mounts), " - cgroup2 ", " - hidden ")) })
+		t.Run("cgroup v1", func(t *testing.T) {
+			testFrozenGuest(t, strings.ReplaceAll(string(mounts), " - cgroup2 ", " - hidden "))
+		})
 	}
 }
 
