@@ -142,7 +142,10 @@ func TestScopeTracksChanges(t *testing.T) {
 						Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Nic: rapid.Bool().Draw(t, "uses a NIC")}},
 					}})
 				case KindFloatingIP:
-					next.FloatingIPs.Put(k, &argonv1.FloatingIP{Meta: meta, Spec: &argonv1.FloatingIPSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.FloatingIPTarget{MachineId: id.Draw(t, "target")}}})
+					next.FloatingIPs.Put(k, &argonv1.FloatingIP{
+						Meta: meta, Spec: &argonv1.FloatingIPSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.FloatingIPTarget{MachineId: id.Draw(t, "target")}},
+						PendingReleases: []*argonv1.FloatingIPRelease{{ServerId: server.Draw(t, "releasing")}},
+					})
 				case KindFirewallRule:
 					next.Firewall.Put(k, &argonv1.FirewallRule{Meta: meta, Spec: &argonv1.FirewallRuleSpec{NetworkId: id.Draw(t, "for")}})
 				case KindCheckpoint:
@@ -214,6 +217,7 @@ func TestServerScope(t *testing.T) {
 		st.FloatingIPs.Put("leads to "+id, &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "leads to " + id, Name: id}, Spec: &argonv1.FloatingIPSpec{
 			NetworkId: "outside " + id, To: &argonv1.FloatingIPTarget{MachineId: "runs on " + id},
 		}})
+		st.FloatingIPs.Put("leaves "+id, &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "leaves " + id, Name: id}, PendingReleases: []*argonv1.FloatingIPRelease{{ServerId: id}}})
 		machine("has a disk on "+id, &argonv1.Assignment{ServerId: "other"}, "replica on "+id)
 	}
 	for _, id := range []string{"runs on me", "has a disk on other"} {
@@ -224,7 +228,7 @@ func TestServerScope(t *testing.T) {
 	p := &followerState{serverID: "me", roster: &roster{}}
 	news, err := p.advance(st, Changes{All: true}, nil)
 	got := formatRefs(applyUpdates(t, NewState(), news, err))
-	const want = "[checkpoint checkpoint of me floating-ip leads to me image image of me " + "machine comes to me machine has a disk on me machine has a disk on other machine published machine ran on me machine runs on me " + "network outside me " + "server me server other " + "volume disk of me volume disk that comes to me volume memory of me volume parent of me volume replica on me]"
+	const want = "[checkpoint checkpoint of me floating-ip leads to me floating-ip leaves me image image of me " + "machine comes to me machine has a disk on me machine has a disk on other machine published machine ran on me machine runs on me " + "network outside me " + "server me server other " + "volume disk of me volume disk that comes to me volume memory of me volume parent of me volume replica on me]"
 	if got != want {
 		t.Errorf("scope:\n%s\nwant\n%s", got, want)
 	}

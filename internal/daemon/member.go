@@ -114,6 +114,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		m.ports.Run,
 		m.networks.Run,
 		m.networks.RunNICs,
+		func(ctx context.Context) error { return m.networks.RunReleases(ctx, m.store) },
 		m.observer.Run,
 		m.agent.Arrive,
 		m.secrets.Run,

@@ -113,12 +113,68 @@ func TestFloatingIPs(t *testing.T) {
 		_, err := call(t, w.floatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
 		w.must(err)
 	}
+	w.must(w.view.Sync(t.Context()))
+	for a := range w.view.State().FloatingIPsUnsettled() {
+		if a.GetRemoving() { // The controller deletes the record after the release.
+			w.must(w.store.FloatingIPs.Delete(t.Context(), a))
+		}
+	}
 	list, err := call(t, w.floatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
 	if w.must(err); len(list.GetFloatingIps()) > 0 {
 		t.Errorf("list after removal: %v", list)
 	}
 	w.must(w.removeMachine("web"))
 	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "db"))
+}
+
+// A floating IP's address stays reserved until the server that answered for it has released it.
+func TestFloatingIPWaitsForRelease(t *testing.T) {
+	w := newFixture(t)
+	w.agents()
+	w.createTestNetworks("web@shop", "db@shop")
+	w.must(w.createFloatingIP("site", "office", "192.0.2.50", "web"))
+	w.markRunning("web", "B")
+	w.markRunning("db", "A")
+	set := func(machine string, ports ...*argonv1.FloatingIPPort) error {
+		return second(call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: machine, Ports: ports}}))
+	}
+	want := func(when, servers, problem string) {
+		t.Helper()
+		res, err := call(t, w.floatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
+		w.must(err)
+		v, got := res.GetFloatingIp(), ""
+		for _, r := range v.GetFloatingIp().GetPendingReleases() {
+			got += r.GetServerId()
+		}
+		if got != servers || v.GetServer() != "" || !strings.Contains(v.GetProblem(), problem) {
+			t.Errorf("%s: %v, want releases by %q and the problem %q", when, v, servers, problem)
+		}
+	}
+	w.must(set("web", &argonv1.FloatingIPPort{Port: 80}))
+	want("other ports", "", "has no bridge")
+	w.must(set("db"))
+	want("moved", "B", "waiting for server b to release")
+	w.must(set("web"))
+	w.must(set("db"))
+	want("moved back and forth", "BA", "waiting for server b to release")
+	w.loseServer("B")
+	for range 2 {
+		w.must(second(call(t, w.floatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: "site"})))
+		want("removed", "BA", "server b is lost and may still answer")
+	}
+	for what, tt := range map[string]struct {
+		err  error
+		want argonv1.ErrorReason
+	}{
+		"move":         {set("db"), ops.ReasonBeingRemoved},
+		"same name":    {w.createFloatingIP("site", "office", "192.0.2.51", "db"), ops.ReasonBeingRemoved},
+		"same address": {w.createFloatingIP("new", "office", "192.0.2.50", "db"), ops.ReasonInUse},
+	} {
+		if reasonOf(tt.err) != tt.want {
+			t.Errorf("%s after the removal: %v, want %v", what, tt.err, tt.want)
+		}
+	}
+	w.must(w.removeMachine("db"))
 }
 
 func (w *fixture) removeNetwork(network string) error {

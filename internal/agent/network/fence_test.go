@@ -1,7 +1,6 @@
 package network
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"net/netip"
@@ -26,9 +25,18 @@ type revisionGate int64
 
 func (g *revisionGate) Allowed(revision int64) bool { return revision >= int64(*g) }
 
-// After a lapse, the kernel gets the new lease only when the catalog has been read again and the
-// floating IPs that moved meanwhile are gone from the host.
-func TestLeaseResumesWithCurrentRules(t *testing.T) {
+// floatingIPFixture is server a, which answers for one floating IP.
+type floatingIPFixture struct {
+	h     *networktest.Host
+	n     *Reconciler
+	store *catalog.Store
+	gate  *revisionGate
+	id    string
+	site  netip.Addr
+	must  func(error)
+}
+
+func newFloatingIPFixture(t *testing.T) floatingIPFixture {
 	h := networktest.NewHost(t)
 	must := func(err error) {
 		t.Helper()
@@ -62,30 +70,43 @@ func TestLeaseResumesWithCurrentRules(t *testing.T) {
 
 	gate := new(revisionGate)
 	n := New("a", "192.0.2.1", filepath.Join(t.TempDir(), "key"), view, gate, nil, log)
-	defer h.Do(func() error { // Run stops the gateway services when it returns.
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		_ = n.Run(ctx)
-		return nil
+	t.Cleanup(func() {
+		h.Do(func() error { // Run stops the gateway services when it returns.
+			_ = n.Run(t.Context())
+			return nil
+		})
 	})
 	h.Do(func() error {
 		err := errors.Join(netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}), networktest.End{Name: "br0", Address: "192.0.2.1/24"}.Up())
 		_, plugErr := n.Plug(web, nic)
 		return errors.Join(err, plugErr)
 	})
+	return floatingIPFixture{h: h, n: n, store: store, gate: gate, id: address.GetMeta().GetId(), site: site, must: must}
+}
+
+// claimed reports whether the host has the floating IP.
+func (f floatingIPFixture) claimed() (claimed bool) {
+	f.h.Do(func() error {
+		list, err := netlink.AddrList(nil, netlink.FAMILY_V4)
+		claimed = slices.ContainsFunc(list, func(a netlink.Addr) bool { return a.IP.Equal(f.site.AsSlice()) })
+		return err
+	})
+	return claimed
+}
+
+// After a lapse, the kernel gets the new lease only when the catalog has been read again and the
+// floating IPs that moved meanwhile are gone from the host.
+func TestLeaseResumesWithCurrentRules(t *testing.T) {
+	f := newFloatingIPFixture(t)
+	h, n, store, view, gate, site, must := f.h, f.n, f.store, f.n.view, f.gate, f.site, f.must
 	check := func(when string, wantErr error, wantClaimed bool, wantDeadline time.Duration) {
 		t.Helper()
 		if err := h.Try(n.syncLease); !errors.Is(err, wantErr) {
 			t.Fatalf("%s: syncLease returned %v, want %v", when, err, wantErr)
 		}
-		h.Do(func() error {
-			list, err := netlink.AddrList(nil, netlink.FAMILY_V4)
-			claimed := slices.ContainsFunc(list, func(a netlink.Addr) bool { return a.IP.Equal(site.AsSlice()) })
-			if deadline := n.fence.Deadline(site); claimed != wantClaimed || deadline != wantDeadline {
-				t.Errorf("%s: address claimed = %t with deadline %v, want %t and %v", when, claimed, deadline, wantClaimed, wantDeadline)
-			}
-			return err
-		})
+		if claimed, deadline := f.claimed(), n.fence.Deadline(site); claimed != wantClaimed || deadline != wantDeadline {
+			t.Errorf("%s: address claimed = %t with deadline %v, want %t and %v", when, claimed, deadline, wantClaimed, wantDeadline)
+		}
 	}
 	hour := boottime.Now() + time.Hour
 	n.LeaseRenewed(hour)
@@ -97,10 +118,41 @@ func TestLeaseResumesWithCurrentRules(t *testing.T) {
 	n.revived.Store(false)
 	n.LeaseRenewed(hour)
 	check("new lease, stale view", errStaleView, true, 1)
-	must(store.Txn().Delete(view.State().FloatingIPs.Get(address.GetMeta().GetId())).Commit(t.Context()))
+	must(store.Txn().Delete(view.State().FloatingIPs.Get(f.id)).Commit(t.Context()))
 	must(view.Sync(t.Context()))
 	check("new lease, current view", nil, false, hour)
 	if !n.revived.Load() {
 		t.Error("the floating IPs are not announced again")
+	}
+}
+
+// A server acknowledges a release only after the address and the BGP route are gone.
+func TestAcknowledgeReleases(t *testing.T) {
+	f := newFloatingIPFixture(t)
+	_, err := f.store.FloatingIPs.Update(t.Context(), f.id, func(a *argonv1.FloatingIP) error {
+		a.Spec.To, a.PendingReleases = nil, []*argonv1.FloatingIPRelease{{ServerId: "a"}, {ServerId: "b"}}
+		return nil
+	})
+	f.must(errors.Join(err, f.n.view.Sync(t.Context())))
+	for _, tt := range []struct {
+		withdrawal error
+		next       string
+	}{{errors.New("withdrawal failed"), "a"}, {nil, "b"}} {
+		var speaker sync.WaitGroup
+		speaker.Go(func() {
+			select {
+			case result := <-f.n.flushCh:
+				result <- tt.withdrawal
+			case <-t.Context().Done():
+			}
+		})
+		t.Cleanup(speaker.Wait)
+		if err := f.h.Try(func() error { return f.n.acknowledgeReleases(t.Context(), f.store) }); !errors.Is(err, tt.withdrawal) {
+			t.Fatalf("acknowledgeReleases returned %v, want %v", err, tt.withdrawal)
+		}
+		a, err := f.store.FloatingIPs.Get(t.Context(), f.id)
+		if f.must(err); f.claimed() || record.AwaitedServer(a, "") != tt.next {
+			t.Errorf("address claimed = %t, record = %v; want no address and a wait for %s", f.claimed(), a, tt.next)
+		}
 	}
 }

@@ -3,6 +3,7 @@ package network
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -21,10 +22,12 @@ func (n *Reconciler) Release(m *argonv1.Machine) error {
 	id := m.GetMeta().GetId()
 	n.mu.Lock()
 	answered := slices.ContainsFunc(layout.ActiveFloatingIPs(n.list), func(a layout.FloatingIP) bool { return a.Machine == id })
-	if answered {
-		n.released[id] = m.GetAssignment().GetMigration().GetId()
-		n.list = withoutReleased(n.list, n.released)
-	}
+	// The release also applies to a floating IP that reaches the machine during the handover.
+	maps.DeleteFunc(n.released, func(other, _ string) bool {
+		return n.state != nil && n.state.Machines.Get(other).GetAssignment().GetServerId() != n.serverID
+	})
+	n.released[id] = m.GetAssignment().GetMigration().GetId()
+	n.list = withoutReleased(n.list, n.released)
 	n.mu.Unlock()
 	if !answered {
 		return nil
@@ -73,7 +76,9 @@ const routeCheckInterval = time.Second
 func (n *Reconciler) runAnnouncements(ctx context.Context) error {
 	var check <-chan time.Time
 	for {
+		var flushed chan<- error
 		select {
+		case flushed = <-n.flushCh:
 		case <-n.wakeCh:
 		case <-check:
 		case <-ctx.Done():
@@ -83,7 +88,11 @@ func (n *Reconciler) runAnnouncements(ctx context.Context) error {
 		if check = nil; len(routes) > 0 {
 			check = time.After(min(until-boottime.Now(), routeCheckInterval))
 		}
-		if err := n.speaker.Update(routes); err != nil {
+		err := n.speaker.Update(routes)
+		if flushed != nil {
+			flushed <- err
+		}
+		if err != nil {
 			n.log.Warn("failed to update BGP routes for floating IPs", "err", err)
 		}
 		if n.revived.Swap(false) {

@@ -48,6 +48,8 @@ type Reconciler struct {
 	// were fenced and have not been announced on the LAN since.
 	wakeCh  chan struct{}
 	revived atomic.Bool
+	// flushCh is like wakeCh, and carries a channel for the result of the update.
+	flushCh chan chan<- error
 	// speaker announces this server's active floating IPs to routers over BGP.
 	speaker *bgp.Speaker
 	// hop returns the host address that routers use as the next hop for a floating IP.
@@ -84,7 +86,7 @@ func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hos
 			gateway.NewPerDevice(layout.Network.DHCPTaps, dhcp.StartOnDevice),
 		},
 		fence: filter.NewFence(serverID, boottime.Now), gate: gate, renewed: make(chan struct{}, 1), wakeCh: make(chan struct{}, 1),
-		speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{},
+		speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{}, flushCh: make(chan chan<- error),
 		possible: sync.OnceValue(func() error {
 			err := Possible(address)
 			if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/watch"
 )
 
 // NewCommand returns the "argon floating-ip" command.
@@ -117,7 +118,8 @@ func setCommand(sess *session.Session) *cobra.Command {
 		Use:   "set NAME",
 		Short: "Change the machine or TCP/UDP ports that a floating IP forwards to",
 		Long: `Forwards a floating IP to another machine or other ports. Connections to the
-previous target are dropped.`,
+previous target are dropped. The new server answers once the previous server
+has released the address or is fenced.`,
 		Example:           "  argon floating-ip set site --to web2",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.FloatingIPNames),
@@ -132,9 +134,29 @@ previous target are dropped.`,
 		if err != nil {
 			return err
 		}
-		return output.PrintOne(sess.Out, *f, res.GetFloatingIp(), columns(sess))
+		v := res.GetFloatingIp()
+		if watch.Releasing(v) {
+			if v, err = awaitRelease(ctx, sess, c, args[0], "move"); err != nil {
+				return err
+			}
+		}
+		if v == nil {
+			return fmt.Errorf("floating IP %s was removed during the move", args[0])
+		}
+		return output.PrintOne(sess.Out, *f, v, columns(sess))
 	})
 	return cmd
+}
+
+// awaitRelease waits until the previous server has released a floating IP, and returns nil if the
+// floating IP no longer exists. change names the operation for the error after a timeout.
+func awaitRelease(ctx context.Context, sess *session.Session, c *client.Client, name, change string) (*argonv1.FloatingIPView, error) {
+	v, err := watch.FloatingIPRelease(ctx, sess, c, name)
+	if err == nil && watch.Releasing(v) {
+		err = fmt.Errorf("the %s of floating IP %s is pending: %s; it completes when you reconnect that server, or power it off and run `argon server confirm-off`",
+			change, name, cmp.Or(v.GetProblem(), "its server has not applied the change"))
+	}
+	return v, err
 }
 
 func removeCommand(sess *session.Session) *cobra.Command {
@@ -149,6 +171,9 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "floating IP %s removed", func(name string) error {
 			_, err := client.Call(ctx, c.FloatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
+			if err == nil {
+				_, err = awaitRelease(ctx, sess, c, name, "removal")
+			}
 			return err
 		})
 	})

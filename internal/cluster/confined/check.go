@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // errDenied marks a request that the caller's roles do not allow.
@@ -81,6 +82,8 @@ func (c checker) record(is named) (named, error) {
 		return apply(catalog.KindVolume, c.st.Volumes.Get(id), is, c.volume)
 	case *argonv1.Checkpoint:
 		return apply(catalog.KindCheckpoint, c.st.Checkpoints.Get(id), is, c.checkpoint)
+	case *argonv1.FloatingIP:
+		return apply(catalog.KindFloatingIP, c.st.FloatingIPs.Get(id), is, c.floatingIP)
 	case *argonv1.Image:
 		was := c.st.Images.Get(id)
 		if is.GetSource() == "" { // The caller has read the image without its source.
@@ -90,6 +93,15 @@ func (c checker) record(is named) (named, error) {
 		return apply(catalog.KindImage, was, is, c.image)
 	}
 	return nil, denied("update a record of an unknown kind")
+}
+
+// floatingIP lets a server acknowledge that it has released a floating IP.
+func (c checker) floatingIP(was, _, next *argonv1.FloatingIP) error {
+	record.AcknowledgeRelease(next, c.caller)
+	if len(next.GetPendingReleases()) == len(was.GetPendingReleases()) {
+		return denied("change a floating IP that it does not have to release")
+	}
+	return nil
 }
 
 // apply validates the update of one record with the given rule function.

@@ -21,6 +21,7 @@ type (
 	volume     = argonv1.Volume
 	image      = argonv1.Image
 	checkpoint = argonv1.Checkpoint
+	floatingIP = argonv1.FloatingIP
 )
 
 func wireGuardKey(fill byte) string {
@@ -68,6 +69,9 @@ func fixture() *catalog.State {
 	st.Volumes.Put("foreign", &volume{Meta: meta("foreign"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync)}})
 	st.Volumes.Put("idle", &volume{Meta: meta("idle"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "me", inSync)}})
 	st.Volumes.Put("behind", &volume{Meta: meta("behind"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync), on(2, "me", creating)}})
+	releases := []*argonv1.FloatingIPRelease{{ServerId: "me"}, {ServerId: "other"}}
+	st.FloatingIPs.Put("moved", &floatingIP{Meta: meta("moved"), PendingReleases: releases})
+	st.FloatingIPs.Put("foreign", &floatingIP{Meta: meta("foreign"), PendingReleases: releases[1:]})
 	for _, id := range []string{"base", "unused"} {
 		st.Images.Put(id, &image{Meta: meta(id), Source: "https://user:password@example.org/", Copies: []*argonv1.ImageCopy{{ServerId: "other"}}})
 	}
@@ -88,6 +92,7 @@ func TestCheckUpdate(t *testing.T) {
 	v := func(id string, change func(*volume)) named { return edit(&st.Volumes, id, change) }
 	i := func(id string, change func(*image)) named { return edit(&st.Images, id, change) }
 	c := func(id string, change func(*checkpoint)) named { return edit(&st.Checkpoints, id, change) }
+	f := func(id string, change func(*floatingIP)) named { return edit(&st.FloatingIPs, id, change) }
 	attach := func(machineID string) func(*volume) {
 		return func(v *volume) {
 			v.Epoch, v.Generation, v.Attachment = v.Epoch+1, v.Generation+1, &argonv1.Attachment{ServerId: "me", MachineId: machineID}
@@ -118,6 +123,10 @@ func TestCheckUpdate(t *testing.T) {
 		record  named
 		refused string // A part of the error; empty if the change is allowed.
 	}{
+		{"own release", f("moved", func(a *floatingIP) { a.PendingReleases = a.PendingReleases[1:] }), ""},
+		{"another server's release too", f("moved", func(a *floatingIP) { a.PendingReleases = nil }), "pending_releases"},
+		{"own release and a removal", f("moved", func(a *floatingIP) { a.PendingReleases, a.Removing = a.PendingReleases[1:], true }), "removing"},
+		{"another server's release", f("foreign", func(a *floatingIP) { a.PendingReleases = nil }), "does not have to release"},
 		{"own facts", s("me", func(s *server) { s.Version, s.Used = "2", &argonv1.Resources{Cpus: 1} }), ""},
 		{"own new address", s("me", func(s *server) { s.Address, s.AddressChanges = "192.0.2.9", 1 }), ""},
 		{"own shutdown", s("me", func(s *server) { s.Drain = &argonv1.Drain{Leaving: true} }), ""},

@@ -36,6 +36,8 @@ func wrap(r catalog.Record) *confinedv1.Record {
 		w.Record = &confinedv1.Record_Image{Image: r}
 	case *argonv1.Checkpoint:
 		w.Record = &confinedv1.Record_Checkpoint{Checkpoint: r}
+	case *argonv1.FloatingIP:
+		w.Record = &confinedv1.Record_FloatingIp{FloatingIp: r}
 	}
 	return w
 }
@@ -53,8 +55,10 @@ func unwrap(w *confinedv1.Record) (named, error) {
 		return r.Image, nil
 	case *confinedv1.Record_Checkpoint:
 		return r.Checkpoint, nil
+	case *confinedv1.Record_FloatingIp:
+		return r.FloatingIp, nil
 	}
-	return nil, denied("use a record that is not a server, machine, volume, image or checkpoint")
+	return nil, denied("use a record that is not a server, machine, volume, image, checkpoint or floating IP")
 }
 
 // errorCodes maps the errors that callers test for to gRPC codes and back.

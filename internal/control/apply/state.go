@@ -168,8 +168,9 @@ func (p *State) readFirewallRules(ctx context.Context, c Service) error {
 func (p *State) readFloatingIPs(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.FloatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
 	for _, v := range list.GetFloatingIps() {
-		a := v.GetFloatingIp()
-		p.add(catalog.KindFloatingIP, a.GetMeta(), &argonv1.CreateFloatingIPRequest{Name: a.GetMeta().GetName(), Spec: a.GetSpec()})
+		if a := v.GetFloatingIp(); !a.GetRemoving() {
+			p.add(catalog.KindFloatingIP, a.GetMeta(), &argonv1.CreateFloatingIPRequest{Name: a.GetMeta().GetName(), Spec: a.GetSpec()})
+		}
 	}
 	return err
 }

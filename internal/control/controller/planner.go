@@ -85,6 +85,7 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 	each(p, todo, catalog.KindVolume, &st.VolumeStatus, p.status)
 	each(p, todo, catalog.KindUsage, &st.Usage, p.usage)
 	each(p, todo, catalog.KindImage, &st.Images, p.image)
+	p.floatingIPs(st)
 	for !p.scrubbing && p.scrubQueue.Len() > 0 {
 		next, _ := p.scrubQueue.PopMin()
 		each(p, todoOf(catalog.Ref{Kind: catalog.KindVolume, ID: next}), catalog.KindVolume, &st.Volumes, p.volume)

@@ -159,6 +159,12 @@ func (w *walk) viaFloatingIP(a *argonv1.FloatingIP) bool {
 	}
 	name, target := a.GetMeta().GetName(), a.GetSpec().GetTo()
 	to := w.st.Machines.Get(target.GetMachineId())
+	if a.GetRemoving() {
+		return w.stop("floating IP %s is being removed", name)
+	}
+	if id := record.AwaitedServer(a, to.GetAssignment().GetServerId()); id != "" {
+		return w.stop("floating IP %s is waiting for server %s to release the address", name, w.server(id))
+	}
 	w.hop("floating IP %s, assigned to %s", name, to.GetMeta().GetName())
 	if !w.checkRunning(to) {
 		return false

@@ -45,7 +45,8 @@ type FloatingIPPort struct {
 }
 
 // addFloatingIPs adds the floating IPs of this server's machines to the networks in list. Each
-// floating IP is added to the network that contains its machine's own address.
+// floating IP is added to the network that contains its machine's own address. It omits a floating
+// IP that another server has yet to release.
 func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 	for m := range st.MachinesOn(serverID) {
 		comes, leaves := m.GetAssignment().GetServerId() != serverID, m.GetAssignment().GetMigration().GetId()
@@ -53,6 +54,9 @@ func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 			leaves = ""
 		}
 		for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
+			if record.AwaitedServer(a, serverID) != "" {
+				continue
+			}
 			for _, text := range a.GetSpec().GetIps() {
 				ip, _ := netip.ParseAddr(text) // the catalog holds only valid addresses
 				i, own := record.FloatingIPBackend(ip, m)

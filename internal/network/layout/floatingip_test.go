@@ -48,6 +48,10 @@ func TestFloatingIPs(t *testing.T) {
 	address("wines", "192.0.2.52", "wine")
 	address("there", "192.0.2.54", "far")
 	address("nowhere", "192.0.2.53", "gone")
+	// Only another server's pending release withholds an address.
+	address("early", "192.0.2.55", "far")
+	st.FloatingIPs.Get("early").PendingReleases = []*argonv1.FloatingIPRelease{{ServerId: "c"}, {ServerId: "a"}}
+	st.FloatingIPs.Get("there").PendingReleases = []*argonv1.FloatingIPRelease{{ServerId: "c"}}
 	for server, want := range map[string]string{
 		"a": "[192.0.2.50 by br0 to 10.1.0.3 [] leaves by its way 192.0.2.51 by br0 to 10.1.0.2 [{false 443} {true 53}] leaves by ]",
 		"b": "[192.0.2.50 by br0 to 10.1.0.3 [] comes]",

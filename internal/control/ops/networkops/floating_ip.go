@@ -72,7 +72,10 @@ func (s FloatingIPs) change(ctx context.Context, plan func(*ops.Parts, *catalog.
 func planFloatingIP(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argonv1.FloatingIP, *argonv1.Machine, error) {
 	name := req.GetName()
 	is := ops.Resource{Kind: "floating-ip", Name: name}
-	if _, ok := ops.ByName(&st.FloatingIPs, name); ok {
+	switch old, ok := ops.ByName(&st.FloatingIPs, name); {
+	case old.GetRemoving():
+		return nil, nil, errBeingRemoved(st, old)
+	case ok:
 		return nil, nil, ops.AlreadyExists("floating-ip", name)
 	}
 	n := st.Networks.Get(req.GetSpec().GetNetworkId())
@@ -218,6 +221,10 @@ func floatingIPView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingI
 	on := m.GetAssignment().GetServerId()
 	server := ops.ServerName(st, on)
 	switch hold := machines.HoldOf(st, m); {
+	case record.AwaitedServer(a, on) != "":
+		v.Problem = explainRelease(st, record.AwaitedServer(a, on))
+	case a.GetRemoving():
+		v.Problem = "the floating IP is being removed"
 	case m == nil:
 		v.Problem = "its machine no longer exists"
 	case hold.MayRun():
@@ -233,6 +240,14 @@ func floatingIPView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingI
 		v.Server = server
 	}
 	return v
+}
+
+// explainRelease describes the wait for a server to release a floating IP.
+func explainRelease(st *catalog.State, serverID string) string {
+	if placement.Alive(st, serverID) {
+		return fmt.Sprintf("waiting for server %s to release the address", ops.ServerName(st, serverID))
+	}
+	return fmt.Sprintf("server %s is lost and may still answer for the address", ops.ServerName(st, serverID))
 }
 
 func (s FloatingIPs) ListFloatingIPs(ctx context.Context, req *argonv1.ListFloatingIPsRequest) (*argonv1.ListFloatingIPsResponse, error) {
@@ -259,7 +274,8 @@ func (s FloatingIPs) GetFloatingIP(ctx context.Context, req *argonv1.GetFloating
 	return &argonv1.GetFloatingIPResponse{FloatingIp: floatingIPView(st, a)}, nil
 }
 
-// SetFloatingIP reassigns a floating IP.
+// SetFloatingIP reassigns a floating IP, and returns once that is recorded. The new target's server
+// answers when the previous server has released the address.
 func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloatingIPRequest) (*argonv1.SetFloatingIPResponse, error) {
 	view, err := s.change(ctx, func(p *ops.Parts, st *catalog.State, txn *catalog.Txn) (*argonv1.FloatingIP, error) {
 		old, ok := ops.ByName(&st.FloatingIPs, req.GetName())
@@ -269,13 +285,16 @@ func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloating
 		if err := ops.CheckRevision("floating-ip", old.GetMeta(), req); err != nil {
 			return nil, err
 		}
+		if old.GetRemoving() {
+			return nil, errBeingRemoved(st, old)
+		}
 		a := proto.CloneOf(old)
 		m, err := planTarget(st, a, req.GetTo())
 		if err != nil {
 			return nil, err
 		}
 		if m.GetMeta().GetId() != old.GetSpec().GetTo().GetMachineId() {
-			if err := checkReleasable(st, old); err != nil {
+			if err := requestRelease(st, txn, old, a); err != nil {
 				return nil, err
 			}
 		}
@@ -287,6 +306,38 @@ func (s FloatingIPs) SetFloatingIP(ctx context.Context, req *argonv1.SetFloating
 		return nil, err
 	}
 	return &argonv1.SetFloatingIPResponse{FloatingIp: view}, nil
+}
+
+// errBeingRemoved returns the error for a request that needs a removed floating IP or its name.
+func errBeingRemoved(st *catalog.State, a *argonv1.FloatingIP) error {
+	is := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
+	if id := record.AwaitedServer(a, ""); id != "" {
+		return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed: %s", is, explainRelease(st, id))
+	}
+	return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", is)
+}
+
+// requestRelease adds a pending release to a for each server that may answer on behalf of old's
+// target. A server that has a lease may already be disconnected (docs/decisions/0085).
+func requestRelease(st *catalog.State, txn *catalog.Txn, old, a *argonv1.FloatingIP) error {
+	machineID := old.GetSpec().GetTo().GetMachineId()
+	m := st.Machines.Get(machineID)
+	if m == nil {
+		return nil
+	}
+	if err := checkReleasable(st, old); err != nil {
+		return err
+	}
+	txn.Put(m) // conflicts with a concurrent change of the machine's servers
+	on := m.GetAssignment()
+	for _, id := range []string{on.GetServerId(), on.GetFormerServerId(), on.GetMigration().GetToServerId()} {
+		release := &argonv1.FloatingIPRelease{ServerId: id, MachineId: machineID}
+		listed := slices.ContainsFunc(a.GetPendingReleases(), func(r *argonv1.FloatingIPRelease) bool { return proto.Equal(r, release) })
+		if st.Servers.Has(id) && !listed {
+			a.PendingReleases = append(a.PendingReleases, release)
+		}
+	}
+	return nil
 }
 
 // checkReleasable rejects taking a floating IP from a machine that is assigned to a lost server, or is
@@ -304,18 +355,28 @@ func checkReleasable(st *catalog.State, a *argonv1.FloatingIP) error {
 		Suggest(ops.Remedy(ops.ActionConfirmOff, "server", server))
 }
 
-// RemoveFloatingIP deletes a floating IP. The server that was accepting traffic for the address
-// then stops doing so.
+// RemoveFloatingIP removes a floating IP. If a server may be answering for the address, the record
+// remains without a target, and the controller deletes it when the address has been released.
 func (s FloatingIPs) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFloatingIPRequest) (*argonv1.RemoveFloatingIPResponse, error) {
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		a, ok := ops.ByName(&st.FloatingIPs, req.GetName())
 		if !ok {
 			return ops.NotFound("floating-ip", req.GetName())
 		}
-		if err := cmp.Or(ops.CheckRevision("floating-ip", a.GetMeta(), req), checkReleasable(st, a)); err != nil {
+		if err := ops.CheckRevision("floating-ip", a.GetMeta(), req); err != nil || a.GetRemoving() {
 			return err
 		}
-		txn.Delete(a)
+		a = proto.CloneOf(a)
+		if err := requestRelease(st, txn, a, a); err != nil {
+			return err
+		}
+		if len(a.GetPendingReleases()) == 0 {
+			txn.Delete(a)
+			return nil
+		}
+		a.Removing, a.Spec.To = true, nil
+		s.Parts.SetChangedBy(ctx, st, a.GetMeta())
+		txn.Put(a)
 		return nil
 	})
 	if err != nil {

@@ -1,0 +1,54 @@
+package controller
+
+import (
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// Server a has to release a floating IP that targeted machine m.
+func TestPendingRelease(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		change   func(fixture, *argonv1.Machine)
+		released bool
+	}{
+		{"server has a lease", func(fixture, *argonv1.Machine) {}, false},
+		{"server has a lease, machine has left", func(_ fixture, m *argonv1.Machine) { m.Assignment.ServerId = "b" }, false},
+		{"machine stays", func(f fixture, m *argonv1.Machine) { f.dead("a"); m.Spec.OnFailure = stay }, false},
+		{"failover is only planned", func(f fixture, _ *argonv1.Machine) { f.dead("a") }, false},
+		{"volumes are not taken over", func(f fixture, m *argonv1.Machine) {
+			f.dead("a")
+			m.Assignment.ServerId, m.Assignment.FormerServerId = "b", "a"
+		}, false},
+		{"machine has failed over", func(f fixture, m *argonv1.Machine) { f.dead("a"); m.Assignment.ServerId = "b" }, true},
+		{"server is confirmed off", func(f fixture, m *argonv1.Machine) { f.dead("a"); m.Assignment.ServerId = "" }, true},
+		{"machine is removed", func(f fixture, _ *argonv1.Machine) { f.dead("a").Machines.Delete("m") }, true},
+		{"server is removed", func(f fixture, _ *argonv1.Machine) { f.dead("a").Servers.Delete("a") }, true},
+	} {
+		for _, removing := range []bool{false, true} {
+			f := newFixture("a", "b")
+			tt.change(f, f.machine("m", "a", run, running))
+			f.FloatingIPs.Put("site", &argonv1.FloatingIP{
+				Meta: meta("site"), Removing: removing, PendingReleases: []*argonv1.FloatingIPRelease{{ServerId: "a", MachineId: "m"}},
+			})
+			released := false
+			for _, a := range f.plan(time.Minute) {
+				if a.subject.Kind != catalog.KindFloatingIP {
+					continue
+				}
+				if _, guarded := a.lostServers["a"]; !guarded {
+					t.Errorf("%s: the action would commit after the server has returned", tt.name)
+				}
+				if released = true; removing != (len(a.Delete) == 1) || !removing && len(a.Put[0].(*argonv1.FloatingIP).GetPendingReleases()) > 0 {
+					t.Errorf("%s, removing = %t: action = %+v", tt.name, removing, a)
+				}
+			}
+			if released != tt.released {
+				t.Errorf("%s, removing = %t: released = %t, want %t", tt.name, removing, released, tt.released)
+			}
+		}
+	}
+}
