@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -47,6 +48,48 @@ func TestHAPause(t *testing.T) {
 	})
 	must(t, home.Heal(t.Context()))
 	must(t, home.Start(t.Context()))
+}
+
+// TestHAPauseFaults checks that a pause without quorum changes nothing, and that the singleton of a
+// server that fails during a pause waits for that server and keeps its data.
+func TestHAPauseFaults(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	w := runCounterApp(c, "db", 8081)
+	home := appServer(c, "db")
+	other := c.Other(home.Name)
+	voters := []*devcluster.Server{other, c.Other(home.Name, other.Name)}
+
+	for _, s := range voters {
+		must(t, s.Kill(t.Context()))
+	}
+	if out := c.ArgonFails(home, "cluster", "ha", "pause"); !strings.Contains(out, "no quorum") {
+		t.Errorf("ha pause without quorum failed with %q", out)
+	}
+	for _, s := range voters {
+		must(t, s.Start(t.Context()))
+	}
+	must(t, c.WaitReady(t.Context()))
+	awaitCount(c, w, 10)
+	c.Healthy(home, "db")
+	if out := c.Argon(home, "status"); strings.Contains(out, "argon cluster ha resume") {
+		t.Errorf("the failed command paused high availability:\n%s", out)
+	}
+
+	c.Argon(other, "cluster", "ha", "pause")
+	home = appServer(c, "db")
+	other = c.Other(home.Name)
+	must(t, home.Kill(t.Context()))
+	c.Eventually("the instance waits for its server", func() bool {
+		v, err := c.AppView(other, "db")
+		return err == nil && strings.Contains(v.GetInstances()[0].GetMachine().GetStatus().GetReason(), "may still be running")
+	})
+	must(t, home.Start(t.Context()))
+	awaitCount(c, w, 10)
+	if now := appServer(c, "db"); now != home {
+		t.Errorf("the instance moved from %s to %s during the pause", home.Name, now.Name)
+	}
 }
 
 // onlyRun waits for an instance's first output, and fails the test if the instance has run twice.

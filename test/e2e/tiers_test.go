@@ -33,8 +33,8 @@ var quickTier = []string{
 var longTier = []string{
 	// Installers and whole operating systems.
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
-	// Two power cycles of a whole cluster.
-	"TestClusterShutdown",
+	// Several power cycles of a whole cluster.
+	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults",
 	// These tests run inside an emulated machine that acts as the server.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestCgroupV2Only",
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many

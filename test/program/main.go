@@ -15,11 +15,13 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -45,6 +47,9 @@ func main() {
 	run := rand.Text()
 	if len(os.Args) > 1 && os.Args[1] == "count" {
 		go count(run)
+	}
+	if os.Getenv("SLOW_STOP") != "" {
+		stopSlowly()
 	}
 	go func() {
 		for n := 0; ; n++ {
@@ -80,6 +85,19 @@ func main() {
 	})
 	fmt.Fprintln(os.Stderr, http.ListenAndServe(":80", nil))
 	os.Exit(1)
+}
+
+// stopSlowly makes the app exit only after it has received both SIGTERM and SIGUSR1, so that a test
+// decides how long a graceful stop takes.
+func stopSlowly() {
+	term, release := make(chan os.Signal, 1), make(chan os.Signal, 1)
+	signal.Notify(term, syscall.SIGTERM)
+	signal.Notify(release, syscall.SIGUSR1)
+	go func() {
+		<-term
+		<-release
+		os.Exit(0)
+	}()
 }
 
 // callServices sends a request to the cluster services socket and prints the response.
