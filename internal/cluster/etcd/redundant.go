@@ -46,6 +46,7 @@ func (s *Server) useDataNetwork(ctx context.Context, c Config, clients <-chan *g
 	s.dataNetwork.Go(func() {
 		select {
 		case server := <-clients:
+			s.clients.Store(server)
 			// Both addresses share one server, and with it the access policy and the limits.
 			c.Paths.Serve(ctx, c.Ports.Etcd, func(ln net.Listener) { _ = server.Serve(ln) })
 		case <-ctx.Done():

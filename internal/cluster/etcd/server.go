@@ -47,6 +47,8 @@ const (
 	// ping and gets no response to that write. silenceWatch would then suspect that the server has
 	// hung, and would probe it.
 	etcdWindow = 4 << 20
+	// drainTimeout is how long a stopping member waits for its clients to finish their requests.
+	drainTimeout = time.Second
 )
 
 // Config configures one etcd member.
@@ -85,6 +87,8 @@ type Config struct {
 type Server struct {
 	Embedded *embed.Etcd
 	peers    *peerPort
+	// clients is the gRPC server of the client port. It is nil until etcd is ready to serve.
+	clients atomic.Pointer[grpc.Server]
 	// dataNetwork tracks the goroutines that useDataNetwork starts.
 	dataNetwork sync.WaitGroup
 	// Local and Leases are in-process clients of this etcd member. The gateway for confined servers
@@ -199,10 +203,35 @@ func (s *Server) close() {
 		// to serve clients, which never happens without quorum.
 		s.Embedded.Server.HardStop()
 	}
-	s.Embedded.Close()
+	s.closeEmbedded()
 	s.peers.close()
 	s.dataNetwork.Wait()
 	<-s.done
+}
+
+// closeEmbedded closes etcd, and shortens two of its waits that would each last six seconds. The
+// first is for clients that have become unreachable. The second is for the transfer of leadership
+// to a member that is stopping too.
+func (s *Server) closeEmbedded() {
+	closed := make(chan struct{})
+	go func() {
+		defer close(closed)
+		s.Embedded.Close()
+	}()
+	select {
+	case <-closed:
+		return
+	case <-time.After(drainTimeout):
+	}
+	if clients := s.clients.Load(); clients != nil {
+		clients.Stop()
+	}
+	select {
+	case <-closed:
+	case <-time.After(2 * s.Embedded.Server.Cfg.ElectionTimeout()): // Raft abandons a transfer after one timeout.
+		s.Embedded.Server.HardStop()
+		<-closed
+	}
 }
 
 // endStreams returns an interceptor that cancels client streams when the given context is done.
