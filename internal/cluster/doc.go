@@ -4,6 +4,7 @@
 //   - pki and certs: the CA, TLS credentials, certificate renewal and CA rotation
 //   - identity: the server's files and the addresses of its peers
 //   - multipath: failover between the main address and the data address of a server
+//   - redundancy: events and metrics about servers that have lost one of those two networks
 //   - etcd, access and maintenance: the embedded etcds, their access control and their quotas
 //   - admission and discovery: join tokens, joining, and finding servers that have moved
 //   - enrollment: Init, Join and address changes on a running server; it drives Member for the daemon

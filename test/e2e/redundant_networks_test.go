@@ -6,19 +6,21 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
 // TestRedundantNetworks cuts the main network and the data network in turn, and checks that no
-// server's lease lapses and that the catalog and a volume stay writable. The cluster has three
-// voters and a confined server.
+// server's lease lapses and that the catalog and a volume stay writable. It also checks that
+// failures and repairs are reported. The cluster has three voters and a confined server.
 func TestRedundantNetworks(t *testing.T) {
 	harness.NeedRoot(t)
 	c := harness.Up(t, devcluster.Options{Servers: 4, Netns: true, DataLink: true})
@@ -58,16 +60,22 @@ func TestRedundantNetworks(t *testing.T) {
 		must(t, set(ctx, true))
 		checkLeasesHeld(c, name+", repaired", leaseMargins(c))
 	}
-	during("main switch", c.SetMainSwitch)
-	// Each failure of the data switch moves the connections back to the main network.
-	for _, one := range c.Servers() {
-		during("data switch", c.SetDataSwitch)
-		during("main link of "+one.Name, func(ctx context.Context, up bool) error {
+	setMainLink := func(one *devcluster.Server) func(context.Context, bool) error {
+		return func(ctx context.Context, up bool) error {
 			if up {
 				return one.Heal(ctx)
 			}
 			return one.Cut(ctx)
-		})
+		}
+	}
+	// The reports are checked first, because the later faults exceed the rate limit for events.
+	checkLinkReports(c, "data", 3, c.SetDataSwitch)
+	checkLinkReports(c, "main", 1, setMainLink(worker))
+	during("main switch", c.SetMainSwitch)
+	// Each failure of the data switch moves the connections back to the main network.
+	for _, one := range c.Servers() {
+		during("data switch", c.SetDataSwitch)
+		during("main link of "+one.Name, setMainLink(one))
 	}
 
 	// Two of the three voters get their data addresses late. Without them there would be no quorum.
@@ -91,6 +99,28 @@ func TestRedundantNetworks(t *testing.T) {
 		replaceDaemon(c, one, (*devcluster.Server).Reload)
 	}
 	checkLeasesHeld(c, "restarts without the main network", leaseMargins(c))
+}
+
+// checkLinkReports injects and undoes a fault that cuts the leader off from the given number of
+// servers on one network, and waits for the metric and the event after each step.
+func checkLinkReports(c *harness.Cluster, network string, servers int, set func(context.Context, bool) error) {
+	c.T.Helper()
+	for _, step := range []struct {
+		up     bool
+		reason string
+		failed int
+	}{{false, "link-failed", servers}, {true, "link-restored", 0}} {
+		began := time.Now()
+		must(c.T, set(c.T.Context(), step.up))
+		want := fmt.Sprintf("argon_cluster_failed_links{network=%q} %d\n", network, step.failed)
+		c.Eventually("the leader exports "+want, func() bool { return strings.Contains(metricsOf(c, leaderOf(c, c.S(1))), want) })
+		c.Eventually(step.reason+" is recorded for the "+network+" network", func() bool {
+			return slices.ContainsFunc(c.Events(c.S(1), step.reason, began), func(e *argonv1.Event) bool {
+				c.T.Logf("%s: %s", e.GetReason(), e.GetMessage())
+				return strings.Contains(e.GetMessage(), "s4 on the "+network+" network")
+			})
+		})
+	}
 }
 
 // leaseMargin is a server's argon_lease_margin_seconds histogram, keyed by the buckets' bounds.
@@ -127,7 +157,8 @@ func leaseMargins(c *harness.Cluster) (all []leaseMargin) {
 	return all
 }
 
-func leaseMarginOf(c *harness.Cluster, s *devcluster.Server) leaseMargin {
+// metricsOf scrapes a server's metrics.
+func metricsOf(c *harness.Cluster, s *devcluster.Server) string {
 	c.T.Helper()
 	socket := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", client.SocketPath(s.Dir))
@@ -139,8 +170,13 @@ func leaseMarginOf(c *harness.Cluster, s *devcluster.Server) leaseMargin {
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
 	must(c.T, err)
-	margin := leaseMargin{}
-	for line := range strings.Lines(string(text)) {
+	return string(text)
+}
+
+func leaseMarginOf(c *harness.Cluster, s *devcluster.Server) leaseMargin {
+	c.T.Helper()
+	text, margin := metricsOf(c, s), leaseMargin{}
+	for line := range strings.Lines(text) {
 		var bound string
 		var count int
 		if _, err := fmt.Sscanf(line, "argon_lease_margin_seconds_bucket{le=%q} %d", &bound, &count); err == nil {

@@ -75,15 +75,37 @@ func (s *Server) Planned(took time.Duration) { s.plan.Observe(took.Seconds()) }
 // Add registers additional collectors.
 func (s *Server) Add(extra ...prometheus.Collector) { s.registry.MustRegister(extra...) }
 
-// RegisterLeader exports the number of warnings that `argon status` shows. Only the leader has this
-// metric. The metric is exported until the returned function is called.
-func (s *Server) RegisterLeader(warnings func() int) (end func()) {
-	c := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "argon_cluster_warnings",
-		Help: "Number of warnings in `argon status`. Exported only by the leader.",
-	}, func() float64 { return float64(warnings()) })
+// RegisterLeader exports the metrics that only the leader has, until end is called: the number of
+// warnings that `argon status` shows, and the number of unreachable servers on each network.
+func (s *Server) RegisterLeader(warnings func() int, unreachable func() map[string]int) (end func()) {
+	c := &leader{warnings, unreachable}
 	s.registry.MustRegister(c)
 	return func() { s.registry.Unregister(c) }
+}
+
+var (
+	clusterWarnings = desc("argon_cluster_warnings", "Number of warnings in `argon status`. Exported only by the leader.")
+	failedLinks     = desc("argon_cluster_failed_links", "Number of servers that the leader reaches only on their other network. Exported only by the leader.", "network")
+)
+
+// leader is the collector of RegisterLeader.
+type leader struct {
+	warnings    func() int
+	unreachable func() map[string]int
+}
+
+// Describe implements prometheus.Collector.
+func (l *leader) Describe(out chan<- *prometheus.Desc) {
+	out <- clusterWarnings
+	out <- failedLinks
+}
+
+// Collect implements prometheus.Collector.
+func (l *leader) Collect(out chan<- prometheus.Metric) {
+	out <- gauge(clusterWarnings, l.warnings())
+	for network, servers := range l.unreachable() {
+		out <- gauge(failedLinks, servers, network)
+	}
 }
 
 // Handler serves scrapes in the Prometheus text format or another negotiated format. The votes

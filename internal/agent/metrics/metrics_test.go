@@ -62,7 +62,7 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 		Fencing: func(context.Context) fence.Stats { return fence.Stats{Lapses: 1, Resumed: 2, Frozen: 3} },
 		Load:    func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M", "C"}} },
 	})
-	t.Cleanup(s.RegisterLeader(func() int { return 4 }))
+	t.Cleanup(s.RegisterLeader(func() int { return 4 }, func() map[string]int { return map[string]int{"data": 2} }))
 	return s, served, st
 }
 
@@ -122,6 +122,7 @@ func TestExportedMetrics(t *testing.T) {
 		`argon_disk_unusable 1`,
 		`argon_disk_free_bytes 5`,
 		`argon_cluster_warnings 4`,
+		`argon_cluster_failed_links{network="data"} 2`,
 	)
 	if strings.Contains(text, "\netcd_") {
 		t.Error("etcd metrics are exported by a server that runs no etcd")
@@ -149,7 +150,7 @@ func TestExportedMetrics(t *testing.T) {
 func TestLeaderMetrics(t *testing.T) {
 	s := New("v1", slog.New(slog.DiscardHandler))
 	for range 2 {
-		end := s.RegisterLeader(func() int { return 0 })
+		end := s.RegisterLeader(func() int { return 0 }, func() map[string]int { return nil })
 		wantLines(t, scrape(t, s, false), true, "argon_cluster_warnings 0")
 		end()
 		wantLines(t, scrape(t, s, false), false, "argon_cluster_warnings 0")

@@ -202,12 +202,7 @@ func (m *Monitor) takeSuspects() (routes []route) {
 
 // check probes a route, and fails over if exactly one of its addresses responds.
 func (m *Monitor) check(ctx context.Context, r route) {
-	result := m.probe(ctx, r)
-	for range probeRounds - 1 {
-		if result != bothUp && result != inconclusive && m.probe(ctx, r) != result {
-			result = inconclusive
-		}
-	}
+	result := m.Probe(ctx, r.address, r.other, probeTimeout)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	defer delete(m.suspects, r)
@@ -216,30 +211,46 @@ func (m *Monitor) check(ctx context.Context, r route) {
 	}
 	reverse := route{r.other, r.address}
 	switch result {
-	case bothUp:
+	case BothUp:
 		m.recoverLocked(r)
 		m.recoverLocked(reverse)
-	case addressDown:
+	case AddressDown:
 		m.failLocked(r)
-	case otherDown:
+	case OtherDown:
 		m.failLocked(reverse)
 	}
 }
 
-// verdict is the result of probing both addresses of a route.
-type verdict int
+// Verdict is the result of probing both addresses of a server.
+type Verdict int
 
 const (
-	// inconclusive means that neither address is a replacement for the other.
-	inconclusive verdict = iota
-	bothUp
-	addressDown
-	otherDown
+	// Inconclusive means that neither address is a replacement for the other.
+	Inconclusive Verdict = iota
+	// BothUp means that both addresses accept connections.
+	BothUp
+	// AddressDown means that only the other address accepts connections.
+	AddressDown
+	// OtherDown means that only the first address accepts connections.
+	OtherDown
 )
 
-// probe opens a TCP connection to both addresses of a route at the same time.
-func (m *Monitor) probe(ctx context.Context, r route) verdict {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+// Probe tests one port at both addresses of a server, each in host:port form. An address is down if
+// it repeatedly misses the timeout for a TCP handshake. Probe does not affect any connection.
+func (m *Monitor) Probe(ctx context.Context, address, other string, timeout time.Duration) Verdict {
+	r := route{address, other}
+	result := m.probeOnce(ctx, r, timeout)
+	for range probeRounds - 1 {
+		if result != BothUp && result != Inconclusive && m.probeOnce(ctx, r, timeout) != result {
+			result = Inconclusive
+		}
+	}
+	return result
+}
+
+// probeOnce opens a TCP connection to both addresses of a route at the same time.
+func (m *Monitor) probeOnce(ctx context.Context, r route, timeout time.Duration) Verdict {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var errs [2]error
 	var both sync.WaitGroup
@@ -254,15 +265,15 @@ func (m *Monitor) probe(ctx context.Context, r route) verdict {
 	both.Wait()
 	switch {
 	case errs[0] == nil && errs[1] == nil:
-		return bothUp
+		return BothUp
 	case errors.Is(errors.Join(errs[:]...), syscall.ECONNREFUSED): // The network delivered the refusal.
-		return inconclusive
+		return Inconclusive
 	case errs[1] == nil:
-		return addressDown
+		return AddressDown
 	case errs[0] == nil:
-		return otherDown
+		return OtherDown
 	}
-	return inconclusive
+	return Inconclusive
 }
 
 // failLocked records that a route's first address is unreachable, and aborts the connections to it.
