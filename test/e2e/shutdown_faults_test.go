@@ -91,10 +91,8 @@ func shutdownLosesPower(c *harness.Cluster, cmd *shutdownCommand) {
 	for _, s := range c.Servers() {
 		must(c.T, s.Start(c.T.Context()))
 	}
-	out, err := cmd.wait()
-	c.T.Logf("the command printed:\n%s", out)
-	if err == nil {
-		c.T.Error("the command succeeded")
+	if out, err := cmd.wait(); err == nil || !strings.Contains(out, "the servers have restarted") {
+		c.T.Errorf("the command returned %v and printed:\n%s", err, out)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
@@ -131,7 +132,7 @@ func waitShutdown(ctx context.Context, sess *session.Session, c *client.Client, 
 		}
 		switch s, err := client.Call(bounded, c.Cluster.Status, &argonv1.StatusRequest{}); {
 		case bounded.Err() != nil:
-		case err != nil && !watch.IsTransient(err):
+		case err != nil && !watch.IsTransient(err) && connect.CodeOf(err) != connect.CodeCanceled: // The user did not cancel the call.
 			return nil, err
 		case err != nil || s.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY:
 			problem = " (the cluster is not responding)" // The status may predate the request.
