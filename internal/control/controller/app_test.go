@@ -53,6 +53,10 @@ type appCluster struct {
 	// highest number of tasks that ran at once.
 	badTask    uint32
 	maxHealthy int
+	// endlessTasks keeps job tasks from completing.
+	endlessTasks bool
+	// clockOffset is how far the agents' clocks are ahead of the leader's.
+	clockOffset time.Duration
 }
 
 func newAppCluster(t *testing.T, g *argonv1.App, servers ...string) *appCluster {
@@ -108,7 +112,7 @@ func (r *appCluster) agent(m *argonv1.Machine) *argonv1.Machine {
 	case r.bad != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.bad):
 		state, reason = argonv1.MachineState_MACHINE_STATE_FAILED, "exit status 1"
 	}
-	if c := next.GetInstanceOf(); c.GetRun() > 0 && record.Running(m) && r.now.Sub(m.GetStatus().GetSince().AsTime()) >= time.Second {
+	if c := next.GetInstanceOf(); c.GetRun() > 0 && !r.endlessTasks && record.Running(m) && r.now.Sub(m.GetStatus().GetSince().AsTime()) >= time.Second {
 		c.Result, next.Run.Desired = &argonv1.TaskResult{Description: "exit status 0", Time: timestamppb.New(r.now)}, argonv1.DesiredState_DESIRED_STATE_STOPPED
 		if c.GetNumber() == r.badTask {
 			c.Result.Code = 1
@@ -120,7 +124,7 @@ func (r *appCluster) agent(m *argonv1.Machine) *argonv1.Machine {
 	if proto.Equal(next, m) {
 		return nil
 	}
-	next.Status.Since = timestamppb.New(r.now)
+	next.Status.Since = timestamppb.New(r.now.Add(r.clockOffset))
 	return next
 }
 

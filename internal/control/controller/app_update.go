@@ -56,12 +56,7 @@ func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
 		return true
 	}
-	end := m.GetStatus().GetSince().AsTime().Add(deadline)
-	if p.now.Before(end) {
-		p.at(end)
-		return false
-	}
-	return true
+	return p.statusOlderThan(m, deadline)
 }
 
 // rollBack returns an app to an earlier revision. The "good" argument is the index of that revision

@@ -174,12 +174,7 @@ func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string)
 // limitTask stops a task that exceeds the job's time limit.
 func (p *Planner) limitTask(g *argonv1.App, m *argonv1.Machine) {
 	limit := g.GetSpec().GetJob().GetTimeLimit().AsDuration()
-	if limit == 0 || !record.Running(m) {
-		return
-	}
-	end := m.GetStatus().GetSince().AsTime().Add(limit)
-	if p.now.Before(end) {
-		p.at(end)
+	if limit == 0 || !record.Running(m) || !p.statusOlderThan(m, limit) {
 		return
 	}
 	next := proto.CloneOf(m)

@@ -21,6 +21,8 @@ type Observation struct {
 
 	// servers and leases are keyed by server ID, and checkpoints by checkpoint ID.
 	servers, leases, checkpoints map[string]sighting
+	// statuses is keyed by machine ID. It holds only the instances that are subject to a deadline.
+	statuses map[string]sighting
 	// absent holds the servers that have no lease, by ID.
 	absent map[string]absence
 	grace  grace
@@ -58,6 +60,7 @@ func (o Observation) observe(st *catalog.State, now time.Time, sig signals) Obse
 		servers:     make(map[string]sighting, st.Servers.Len()),
 		leases:      make(map[string]sighting, st.Leases.Len()),
 		checkpoints: map[string]sighting{},
+		statuses:    map[string]sighting{},
 		absent:      map[string]absence{},
 		late:        sig.late,
 	}
@@ -86,6 +89,14 @@ func (o Observation) observe(st *catalog.State, now time.Time, sig signals) Obse
 	for id, c := range st.Checkpoints.All() {
 		next.checkpoints[id] = updateSighting(o.checkpoints, id, int64(c.GetState()), now)
 	}
+	for id, g := range st.Apps.All() {
+		if !g.GetUpdating() && g.GetSpec().GetJob().GetTimeLimit().AsDuration() == 0 {
+			continue
+		}
+		for m := range st.InstancesOf(id) {
+			next.statuses[m.GetMeta().GetId()] = updateSighting(o.statuses, m.GetMeta().GetId(), statusVersion(m), now)
+		}
+	}
 	return next
 }
 
@@ -110,6 +121,18 @@ func (o Observation) checkpointStateAge(c *argonv1.Checkpoint, now time.Time) ti
 	}
 	return now.Sub(s.at)
 }
+
+// statusAge returns how long the observer has seen an instance in its current status. It is 0 unless
+// the instance's app is being updated or is a job with a time limit.
+func (o Observation) statusAge(m *argonv1.Machine, now time.Time) time.Duration {
+	s, known := o.statuses[m.GetMeta().GetId()]
+	if !known || s.version != statusVersion(m) {
+		return 0
+	}
+	return now.Sub(s.at)
+}
+
+func statusVersion(m *argonv1.Machine) int64 { return m.GetStatus().GetSince().AsTime().UnixNano() }
 
 // observeInterval is how often a server that is not the leader updates its Observation of which
 // servers are lost.

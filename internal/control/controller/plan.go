@@ -63,7 +63,16 @@ func (p *Planner) due(last *timestamppb.Timestamp, every time.Duration) bool {
 // checkpointStateOlderThan reports whether a checkpoint has been in its current state for at least
 // limit.
 func (p *Planner) checkpointStateOlderThan(c *argonv1.Checkpoint, limit time.Duration) bool {
-	left := limit - p.seen.checkpointStateAge(c, p.now)
+	return p.elapsed(limit - p.seen.checkpointStateAge(c, p.now))
+}
+
+// statusOlderThan reports whether an instance has had its current status for at least limit.
+func (p *Planner) statusOlderThan(m *argonv1.Machine, limit time.Duration) bool {
+	return p.elapsed(limit - p.seen.statusAge(m, p.now))
+}
+
+// elapsed reports whether no time is left. Otherwise it schedules a plan for the end of that time.
+func (p *Planner) elapsed(left time.Duration) bool {
 	if left > 0 {
 		p.at(p.now.Add(left))
 	}
