@@ -21,6 +21,13 @@ type etcd struct {
 	confined func() Remote
 }
 
+// NewWatcher returns a watcher with a gRPC stream of its own. The caller must close it.
+//
+// A watch that may time out must not use the client's shared stream. If a watch is canceled before
+// etcd has confirmed it, the client (3.7) keeps that stream open and queues all later watches behind
+// the missing confirmation. Retries then never leave a voter that has frozen.
+func NewWatcher(cli *clientv3.Client) clientv3.Watcher { return clientv3.NewWatcher(cli) }
+
 func (e etcd) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

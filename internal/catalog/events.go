@@ -331,7 +331,9 @@ func (f *follower) run(ctx context.Context) error {
 func (f *follower) watch(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	watch := f.etcd.Watch(clientv3.WithRequireLeader(ctx), f.prefix,
+	watcher := NewWatcher(f.etcd.Client)
+	defer watcher.Close()
+	watch := watcher.Watch(clientv3.WithRequireLeader(ctx), f.prefix,
 		clientv3.WithPrefix(), clientv3.WithRev(f.seen+1), clientv3.WithFilterDelete())
 	for res := range watch {
 		if res.Err() != nil {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
@@ -74,6 +73,8 @@ type View struct {
 	// among holds the channels that ChangedAmong has returned. Each is closed when a record of one
 	// of the requested kinds changes.
 	among []kindsWaiter
+	// waiters holds the callers that are waiting for a revision, in ascending order of revision.
+	waiters []*revisionWaiter
 	// ofVolume holds the channels of VolumeChanged, by volume ID.
 	ofVolume map[string]chan struct{}
 	// ended is closed when Run returns.
@@ -188,54 +189,6 @@ func (v *View) now() (*State, <-chan struct{}) {
 	return v.state, v.advanced
 }
 
-// WaitFor waits until the view has reached the given revision. Run must be running. The wait is
-// bounded only by ctx.
-func (v *View) WaitFor(ctx context.Context, revision int64) error {
-	return v.waitFor(ctx, revision, revision)
-}
-
-// waitFor waits until the view has reached the given revision. If the view streams the catalog from
-// another server, it asks that server for an update to at least the revision in the "wanted"
-// argument.
-func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
-	for {
-		st, advanced := v.now()
-		if st != nil && st.Revision >= revision {
-			return nil
-		}
-		// The latest revision may come from a write outside the watched prefix. The watch reports
-		// such a revision only in a progress notification.
-		v.requestProgress(wanted)
-		select {
-		case <-advanced:
-		case <-time.After(progressInterval):
-		case <-ctx.Done():
-			return fmt.Errorf("catalog: wait for revision %d: %w", revision, ctx.Err())
-		}
-	}
-}
-
-// requestProgress signals Run to ask for a watch progress notification.
-func (v *View) requestProgress(revision int64) {
-	v.mu.Lock()
-	v.wanted = max(v.wanted, revision)
-	v.mu.Unlock()
-	select {
-	case v.progressRequests <- struct{}{}:
-	default:
-	}
-}
-
-// Sync waits until the view reflects every write that completed before the call. It requires a
-// quorum of voters; see Unavailable.
-func (v *View) Sync(ctx context.Context) error {
-	revision, err := v.store.Revision(ctx)
-	if err != nil {
-		return err
-	}
-	return v.WaitFor(ctx, revision)
-}
-
 // Run reads the catalog and follows it until ctx is done. It retries after any failure of etcd or
 // the connection, and reloads the catalog if the history it missed has been compacted.
 func (v *View) Run(ctx context.Context) error {
@@ -304,12 +257,14 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 	}
 	// Use a dedicated stream, because etcd sends a progress notification only when every watch on
 	// the stream is up to date.
-	ctx = metadata.AppendToOutgoingContext(clientv3.WithRequireLeader(ctx), "argon-watch", "view")
+	watcher := NewWatcher(v.store.etcd.Client)
+	defer watcher.Close()
+	ctx = clientv3.WithRequireLeader(ctx)
 	// Watch blocks until etcd responds, however long that takes.
 	late := time.AfterFunc(v.idleTimeout(), cancel)
 	// Start the watch at the last known revision, not at the next revision. The next revision may
 	// not exist yet, and etcd sends no progress notifications to a watch that starts in the future.
-	watch := v.store.etcd.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
+	watch := watcher.Watch(ctx, statePrefix, clientv3.WithPrefix(), clientv3.WithRev(st.Revision))
 	if !late.Stop() {
 		// An unresponsive etcd is no reason to reload the catalog, which would slow the recovery from
 		// a stall. Do not count this attempt.
@@ -318,8 +273,13 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 	}
 	quiet := time.NewTimer(v.idleTimeout())
 	defer quiet.Stop()
-	v.askProgress(ctx)
+	v.askProgress(ctx, watcher)
 	asked := true
+	// requests is nil while a progress request is unanswered. Further requests would be ignored too,
+	// and sending them would slow down a watch that is already behind.
+	var requests <-chan struct{}
+	repeat := time.NewTimer(progressInterval)
+	defer repeat.Stop()
 	for {
 		select {
 		case res, ok := <-watch:
@@ -334,17 +294,27 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 			v.markHealthy()
 			v.resumeAttempts = 0
 			asked, followed = false, true
+			if res.IsProgressNotify() {
+				requests = v.progressRequests
+			}
 			if v.source != nil && !v.needsAll() {
 				return followed, errOtherSource
 			}
-		case <-v.progressRequests:
-			v.askProgress(ctx)
+		case <-requests:
+			v.askProgress(ctx, watcher)
+			requests = nil
+			repeat.Reset(progressInterval)
+			continue
+		case <-repeat.C:
+			if requests = v.progressRequests; v.hasWaiters() {
+				v.requestProgress(0)
+			}
 			continue
 		case <-quiet.C:
 			if asked {
 				return followed, fmt.Errorf("catalog: no response from watch for %s", v.idleTimeout())
 			}
-			v.askProgress(ctx)
+			v.askProgress(ctx, watcher)
 			asked = true
 		}
 		quiet.Reset(v.idleTimeout())
@@ -400,10 +370,10 @@ func (v *View) resumableState() *State {
 
 // askProgress requests a progress notification from the watch. A failed request is detected by the
 // idle timeout.
-func (v *View) askProgress(ctx context.Context) {
+func (v *View) askProgress(ctx context.Context, watcher clientv3.Watcher) {
 	ctx, cancel := context.WithTimeout(ctx, progressInterval)
 	defer cancel()
-	if err := v.store.etcd.RequestProgress(ctx); err != nil && ctx.Err() == nil {
+	if err := watcher.RequestProgress(ctx); err != nil && ctx.Err() == nil {
 		v.log.Debug("catalog watch progress request failed", "err", err)
 	}
 }
@@ -489,6 +459,7 @@ func (v *View) publish(st *State, changes Changes) error {
 	v.state = st
 	close(v.advanced)
 	v.advanced = make(chan struct{})
+	v.wakeWaiters(st.Revision)
 	if !changes.None() {
 		for f := range v.feeds {
 			f.got.Add(changes)

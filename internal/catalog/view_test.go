@@ -278,6 +278,34 @@ func TestViewLeavesSilentEtcd(t *testing.T) {
 	}
 }
 
+// While all voters are silent, a new watch times out before any of them has confirmed it. The view
+// must still find whichever voter returns.
+func TestViewLeavesVoterThatNeverConfirmedItsWatch(t *testing.T) {
+	for _, back := range []string{"one", "two"} {
+		t.Run(back, func(t *testing.T) {
+			t.Parallel()
+			etcd, cli := catalogtest.StartEtcd(t)
+			s := create(t, cli)
+			watching, err := catalog.Open(t.Context(), etcd.Client("one", "two"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			v := runView(t, watching)
+			synced(t, v)
+			etcd.Freeze("one")
+			etcd.Freeze("two")
+			for v.Behind() < 4*time.Second { // two idle timeouts end the watch, and a third ends the next
+				time.Sleep(50 * time.Millisecond)
+			}
+			etcd.Thaw(back)
+			m := mustCreateMachine(t, s, "m")
+			await(v, func(st *catalog.State) bool { return st.Machines.Get(m.GetMeta().GetId()) != nil })
+			etcd.Thaw("one")
+			etcd.Thaw("two")
+		})
+	}
+}
+
 // A loop that calls Changed before State always sees the last change.
 func TestChangedMissesNothing(t *testing.T) {
 	s, _ := newStore(t)

@@ -9,10 +9,12 @@ import (
 	"net"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
@@ -26,6 +28,10 @@ type Etcd struct {
 	t   testing.TB
 	cfg embed.Config
 	srv *embed.Etcd
+
+	// ignored counts the progress requests that were dropped. It is nil until IgnoreProgressRequests
+	// is called.
+	ignored atomic.Pointer[atomic.Int64]
 
 	mu sync.Mutex
 	// at is the current client address, or "" while etcd is stopped.
@@ -79,6 +85,7 @@ func (e *Etcd) Client(names ...string) *clientv3.Client {
 		Endpoints: endpoints, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(e.dial),
+			grpc.WithChainStreamInterceptor(e.interceptStream),
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff: backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 100 * time.Millisecond},
 				// Without MinConnectTimeout, gRPC also uses the backoff delay as the connect
@@ -267,4 +274,34 @@ func Compact(t testing.TB, cli *clientv3.Client) {
 	if _, err := cli.Compact(ctx, res.Header.Revision, clientv3.WithCompactPhysical()); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// IgnoreProgressRequests drops all further requests for watch progress notifications, as etcd does
+// while a watch is behind. It returns a counter of the dropped requests.
+func (e *Etcd) IgnoreProgressRequests() *atomic.Int64 {
+	e.ignored.CompareAndSwap(nil, new(atomic.Int64))
+	return e.ignored.Load()
+}
+
+func (e *Etcd) interceptStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, cc, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return filteredStream{s, e}, nil
+}
+
+// filteredStream implements IgnoreProgressRequests.
+type filteredStream struct {
+	grpc.ClientStream
+	etcd *Etcd
+}
+
+func (s filteredStream) SendMsg(m any) error {
+	req, _ := m.(*etcdserverpb.WatchRequest)
+	if ignored := s.etcd.ignored.Load(); ignored != nil && req.GetProgressRequest() != nil {
+		ignored.Add(1)
+		return nil
+	}
+	return s.ClientStream.SendMsg(m)
 }

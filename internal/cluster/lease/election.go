@@ -10,6 +10,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -171,7 +172,9 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 func awaitChange(ctx context.Context, p *etcd.Session, l leaderRecord) error {
 	ctx, cancel := context.WithTimeout(ctx, leaderWatchTimeout)
 	defer cancel()
-	for res := range p.Client.Watch(clientv3.WithRequireLeader(ctx), LeaderKey, clientv3.WithRev(l.asOf+1)) {
+	watcher := catalog.NewWatcher(p.Client)
+	defer watcher.Close()
+	for res := range watcher.Watch(clientv3.WithRequireLeader(ctx), LeaderKey, clientv3.WithRev(l.asOf+1)) {
 		if err := res.Err(); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("watch leader key: %w", err)
 		}
