@@ -78,6 +78,8 @@ type memberParts struct {
 	ports     *network.Ports
 	networks  *agentnetwork.Reconciler
 	closed    *publish.Closed
+	// guestPorts holds the local addresses behind the published ports.
+	guestPorts *publish.Guests
 	// transport transfers guest state to other servers.
 	transport *transport.Transport
 	agent     *agent.Agent
@@ -138,8 +140,8 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		return nil, err
 	}
 	m.replicas = m.disks.Replicas()
-	guestPorts := publish.NewGuests(id)
-	m.ports = s.newPorts(m, guestPorts)
+	m.guestPorts = publish.NewGuests(id)
+	m.ports = s.newPorts(m)
 	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
@@ -175,7 +177,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
 		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served)),
 		Images:      imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
-		Ports:       guestPorts,
+		Ports:       m.guestPorts,
 		Networks:    m.networks,
 		Dirs:        s.paths.guestDirs(),
 		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve},
@@ -203,14 +205,14 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 }
 
 // newPorts constructs the component that serves published ports.
-func (s *server) newPorts(m *memberParts, guestPorts *publish.Guests) *network.Ports {
+func (s *server) newPorts(m *memberParts) *network.Ports {
 	return network.NewPorts(network.Options{
 		Address: s.enrollment.Address(), ServerID: s.member.ID(),
 		Published: func() ([]network.Publication, <-chan struct{}) {
 			changed := m.view.ChangedAmong(catalog.KindMachine)
 			return publish.Publications(m.view.State()), changed
 		},
-		LocalPort: guestPorts.Lookup,
+		LocalPort: m.guestPorts.Lookup,
 		Rate: func(machineID string) uint64 {
 			return m.view.State().Machines.Get(machineID).GetSpec().GetLimits().GetNetworkBytesPerSecond()
 		},

@@ -23,7 +23,7 @@ import (
 func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	background := context.WithoutCancel(ctx)
 	defer s.monitorPaths(background)()
-	if err := s.await(ctx, func() error { return s.member.Start(ctx) }); err != nil {
+	if err := s.startMember(ctx, data); err != nil {
 		return err
 	}
 	defer s.stopMember()
@@ -116,6 +116,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		m.networks.Run,
 		m.networks.RunNICs,
 		func(ctx context.Context) error { return m.networks.RunReleases(ctx, m.store) },
+		func(ctx context.Context) error { return s.keepLastKnown(ctx, m) },
 		m.observer.Run,
 		m.agent.Arrive,
 		m.secrets.Run,

@@ -107,7 +107,7 @@ func (n *Reconciler) serve(list []layout.Network) error {
 	n.served = list
 	n.mu.Unlock()
 	n.wake()
-	return n.updateServices(list)
+	return n.services.Update(list)
 }
 
 // routes returns the floating IPs to announce to each router, and the time at which the first of

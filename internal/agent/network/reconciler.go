@@ -17,13 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/network/advertise"
 	"github.com/argon-cluster/argon/internal/network/bgp"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
-	"github.com/argon-cluster/argon/internal/network/dns"
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/filter"
-	"github.com/argon-cluster/argon/internal/network/gateway"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/wireguard"
@@ -35,7 +32,7 @@ type Reconciler struct {
 	view      *catalog.View
 	log       *slog.Logger
 	fabric    *fabric.Fabric
-	services  []*gateway.Set
+	services  Services
 	addresses filter.FloatingIPs
 	fence     *filter.Fence
 	gate      Gate
@@ -81,11 +78,8 @@ type Reconciler struct {
 func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hostnic.NICs, log *slog.Logger) *Reconciler {
 	n := &Reconciler{
 		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics, vlans: sync.OnceValue(fabric.CheckVLANSupport),
-		services: []*gateway.Set{
-			gateway.New(dhcp.Start), gateway.New(dhcp.Start6), gateway.New(advertise.Start), gateway.New(dns.Start),
-			gateway.NewPerDevice(layout.Network.DHCPTaps, dhcp.StartOnDevice),
-		},
-		fence: filter.NewFence(serverID, boottime.Now), gate: gate, renewed: make(chan struct{}, 1), wakeCh: make(chan struct{}, 1),
+		services: NewServices(),
+		fence:    filter.NewFence(serverID, boottime.Now), gate: gate, renewed: make(chan struct{}, 1), wakeCh: make(chan struct{}, 1),
 		speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{}, flushCh: make(chan chan<- error),
 		possible: sync.OnceValue(func() error {
 			err := Possible(address)
@@ -237,7 +231,7 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 func (n *Reconciler) Run(ctx context.Context) error {
 	defer n.feed.Close()
 	err := n.fabric.Run(ctx)
-	return errors.Join(err, n.updateServices(nil))
+	return errors.Join(err, n.services.Update(nil))
 }
 
 // Supported reports whether this server can connect machines to networks. It is always true for a
@@ -267,15 +261,6 @@ func (n *Reconciler) SupportsVLANs() bool { return n.vlans() == nil }
 
 // Encryption returns this server's WireGuard settings, or nil if it cannot encrypt traffic.
 func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }
-
-// updateServices configures DHCP, DNS and router advertisements for the given networks.
-func (n *Reconciler) updateServices(list []layout.Network) error {
-	var failed []error
-	for _, l := range n.services {
-		failed = append(failed, l.Update(list))
-	}
-	return errors.Join(failed...)
-}
 
 // Plug implements agent/machine.Networks.
 func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {

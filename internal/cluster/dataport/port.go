@@ -63,6 +63,17 @@ func New(o Options) *Port {
 	}
 }
 
+// NewStatic is like New, but admits the servers in st instead of those in o.View, and limits the
+// connections of all of them.
+func NewStatic(st *catalog.State, o Options) *Port {
+	return &Port{
+		config: o.TLS, pending: o.Pending, serve: o.Handlers, log: o.Log,
+		allow:   func(_ context.Context, state tls.ConnectionState) (string, error) { return AllowServer(st, state) },
+		revoked: func(tls.ConnectionState) (bool, <-chan struct{}) { return false, nil },
+		limited: func(string) bool { return true },
+	}
+}
+
 // run serves until ctx is done and all connections are closed.
 func (d *Port) run(ctx context.Context, ln net.Listener) error {
 	var conns sync.WaitGroup

@@ -6,6 +6,7 @@
 package publish
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -93,6 +94,30 @@ func (g *Guests) Lookup(t network.Target) (address string, ok bool) {
 		}
 	}
 	return "", false
+}
+
+// Backend is the local address of a guest's port.
+type Backend struct {
+	Target  network.Target
+	Address string
+}
+
+// Backends returns the local addresses of all guests' ports, in a stable order.
+func (g *Guests) Backends() (list []Backend) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, targets := range g.guests {
+		for target, address := range targets {
+			list = append(list, Backend{target, address})
+		}
+	}
+	slices.SortFunc(list, func(a, b Backend) int {
+		if a.Address == b.Address { // TCP and UDP can share an address.
+			return cmp.Compare(fmt.Sprint(a.Target), fmt.Sprint(b.Target))
+		}
+		return cmp.Compare(a.Address, b.Address)
+	})
+	return list
 }
 
 // Publications returns the published ports of all machines in the catalog.
