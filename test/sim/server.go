@@ -93,10 +93,11 @@ func (s *server) start() {
 }
 
 // The every method calls the write callback at the given interval. It skips the calls while
-// MeasureLeases has suspended periodic writes.
+// MeasureLeases has suspended periodic writes. It also skips them while the server is fenced, because
+// frozen guests write nothing and a real agent reports nothing without a lease.
 func (s *server) every(ctx context.Context, interval time.Duration, write func(context.Context) error) {
 	for pause := rand.N(interval); backoff.Sleep(ctx, pause) == nil; pause = interval {
-		if s.w.quiet.Load() {
+		if s.w.quiet.Load() || !s.mayRun() {
 			continue
 		}
 		if err := write(ctx); err != nil && ctx.Err() == nil {

@@ -69,11 +69,16 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 	try()
 	next := time.NewTimer(k.times.attempt)
 	defer next.Stop()
-	for failures := 0; ; {
+	// overdue counts the attempts after the deadline. A quick retry can no longer keep any guest
+	// running then, so the attempts back off whether they fail or hang.
+	for overdue := 0; ; {
 		select {
 		case <-next.C:
+			if k.boottime() > k.until(k.sent) {
+				overdue++
+			}
 			try()
-			next.Reset(k.times.attempt + jitter(k.servers(), len(open)-1))
+			next.Reset(k.times.attempt + jitter(k.servers(), len(open)-1+overdue))
 		case a := <-answers:
 			if delete(open, a.on); a.err == nil {
 				k.renewals, k.granted = a.on, false
@@ -89,12 +94,7 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 				continue
 			}
 			k.log.Debug("lease renewal failed", "err", a.err)
-			pause := k.times.retry(k.servers())
-			if k.boottime() > k.until(k.sent) { // The deadline has passed, so a quick retry cannot save any guest.
-				failures++
-				pause += jitter(k.servers(), failures)
-			}
-			next.Reset(pause)
+			next.Reset(k.times.retry(k.servers()) + jitter(k.servers(), overdue))
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -77,6 +78,29 @@ func TestLateRenewal(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Every attempt opens a stream, which is expensive. While the voters of a large cluster hang, the
+// servers must send so few that the voters can recover.
+func TestOverdueRenewalsBackOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const renewers, limitEach = 200, 13
+		began, voters := time.Now(), &slowVoters{after: []time.Duration{time.Hour}}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var all sync.WaitGroup
+		for range renewers {
+			k := &leaseRenewer{
+				leases: voters, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
+				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 5000 },
+			}
+			all.Go(func() { _ = k.renew(ctx, 1) }) // It ends with the context.
+		}
+		all.Wait()
+		if each := voters.asked.Load() / renewers; each > limitEach {
+			t.Errorf("each server made %d attempts in a minute, want at most %d", each, limitEach)
+		}
+	})
 }
 
 // TestJitter checks that the jitter grows with failed attempts up to a limit, and is negligible in
