@@ -249,7 +249,7 @@ func (h *host) start() {
 			w.t.Fatal(err)
 		}
 		h.lease = grant.ID
-		if err := w.store.PutLease(ctx, h.lease, &argonv1.Lease{ServerId: h.id, Ttl: durationpb.New(3 * time.Second)}); err != nil {
+		if err := w.store.PutLease(ctx, h.lease, 0, &argonv1.Lease{ServerId: h.id, Ttl: durationpb.New(3 * time.Second)}); err != nil {
 			w.t.Fatal(err)
 		}
 	}

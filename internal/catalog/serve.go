@@ -209,8 +209,12 @@ func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool
 	// the semaphore's queue.
 	waiting, over := context.WithCancel(ctx)
 	defer over()
+	timeout := s.view.baseIdleTimeout
+	if s.portion.scope.st != nil { // The follower knows the cluster's size, and has scaled its timeout.
+		timeout = s.view.idleTimeout()
+	}
 	s.keepalives.Go(func() {
-		for backoff.Sleep(waiting, s.view.baseIdleTimeout/2) == nil {
+		for backoff.Sleep(waiting, timeout/2) == nil {
 			s.sending.Lock()
 			_ = s.responses.Send(&argonv1.FollowCatalogResponse{More: true}) // a broken stream is detected by the next response
 			s.sending.Unlock()

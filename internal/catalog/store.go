@@ -225,12 +225,26 @@ func (s *Store) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster))
 // PutLease writes the record that marks a server as alive. The record is attached to an etcd lease,
 // so etcd deletes the record when that lease expires. PutLease replaces any record left by an
 // earlier run of the server's daemon.
-func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, l *argonv1.Lease) error {
+//
+// granted is the catalog revision at which etcd granted the lease. PutLease returns ErrConflict if the
+// record has been written since then. Otherwise a request that timed out could still replace the
+// record of its own retry. The record would then expire while the server renews a lease that no longer
+// protects it. A revision of 0 skips this check.
+func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, granted int64, l *argonv1.Lease) error {
 	value, err := proto.Marshal(l)
 	if err != nil {
 		return fmt.Errorf("catalog: encode lease: %w", err)
 	}
-	if err := s.etcd.Put(ctx, leasePrefix+l.GetServerId(), string(value), clientv3.WithLease(id)); err != nil {
+	key := leasePrefix + l.GetServerId()
+	var guards []clientv3.Cmp
+	if granted > 0 {
+		guards = append(guards, clientv3.Compare(clientv3.ModRevision(key), "<", granted+1))
+	}
+	res, err := s.etcd.Txn(ctx, guards, []clientv3.Op{clientv3.OpPut(key, string(value), clientv3.WithLease(id))}, nil)
+	if err == nil && !res.Succeeded {
+		err = ErrConflict
+	}
+	if err != nil {
 		return fmt.Errorf("catalog: write lease of server %s: %w", l.GetServerId(), err)
 	}
 	return nil

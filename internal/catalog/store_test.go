@@ -136,7 +136,7 @@ func TestLeases(t *testing.T) {
 		return lease.ID
 	}
 	put := func(id clientv3.LeaseID, run string) {
-		if err := s.PutLease(ctx, id, &argonv1.Lease{ServerId: "a", RunId: run}); err != nil {
+		if err := s.PutLease(ctx, id, 0, &argonv1.Lease{ServerId: "a", RunId: run}); err != nil {
 			t.Fatal(err)
 		}
 		if got := synced(t, v).Leases.Get("a"); got.GetRunId() != run {
@@ -159,7 +159,7 @@ func TestLeases(t *testing.T) {
 	if got := synced(t, v).Leases.Get("a"); got != nil {
 		t.Errorf("view shows %v after the lease was revoked", got)
 	}
-	if err := s.PutLease(ctx, second, &argonv1.Lease{ServerId: "a"}); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+	if err := s.PutLease(ctx, second, 0, &argonv1.Lease{ServerId: "a"}); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
 		t.Errorf("PutLease with a revoked lease: %v, want ErrLeaseNotFound", err)
 	}
 }
@@ -226,5 +226,29 @@ func TestChangeCluster(t *testing.T) {
 	}
 	if is, err := s.Cluster(t.Context()); err != nil || is.GetName() != "office" || is.GetSettings().GetLease().GetSeconds() != 5 {
 		t.Errorf("read again: %v, %v", is, err)
+	}
+}
+
+// A write that timed out can arrive after its retry, which has used a new lease.
+func TestLateLeaseRecordIsRejected(t *testing.T) {
+	s, cli := newStore(t)
+	var leases [2]*clientv3.LeaseGrantResponse
+	for i := range leases {
+		var err error
+		if leases[i], err = cli.Grant(t.Context(), 60); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put := func(l *clientv3.LeaseGrantResponse) error {
+		return s.PutLease(t.Context(), l.ID, l.GetRevision(), &argonv1.Lease{ServerId: "a"})
+	}
+	if err := put(leases[1]); err != nil {
+		t.Fatal(err)
+	}
+	if err := put(leases[0]); !errors.Is(err, catalog.ErrConflict) {
+		t.Errorf("late PutLease = %v, want ErrConflict", err)
+	}
+	if id, err := s.LeaseID(t.Context(), "a"); id != leases[1].ID || err != nil {
+		t.Errorf("LeaseID() = %v, %v; want the retry's lease %v", id, err, leases[1].ID)
 	}
 }

@@ -112,7 +112,7 @@ func (s *apiServer) addFixtures() {
 			Disks:    []*argonv1.Disk{{Name: "main", Class: "sample"}}, Bridges: []string{"br0", "sample"}, Nics: []*argonv1.HostNic{{Name: "eth0"}},
 			Capabilities: []argonv1.Capability{record.CapNetworks, record.CapVLANs, record.CapContainers, record.CapTPM}, Encryption: &argonv1.Encryption{},
 		}))
-		s.must(store.PutLease(ctx, 0, &argonv1.Lease{ServerId: name, Since: timestamppb.Now()}))
+		s.must(store.PutLease(ctx, 0, 0, &argonv1.Lease{ServerId: name, Since: timestamppb.Now()}))
 		copies = append(copies, &argonv1.ImageCopy{ServerId: name, Ready: true})
 	}
 	for name, format := range map[string]image.Format{"debian": image.QCOW2, "cd": image.ISO, "app": image.App, "app-disk": image.AppDisk} {

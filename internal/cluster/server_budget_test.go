@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -135,5 +136,36 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	})
 	if !strings.Contains(fmt.Sprint(err), "too many lease renewal streams") {
 		t.Errorf("renewal streams: got %v, want the limit", err)
+	}
+}
+
+// A stalled voter may execute a GrantLease that the server has given up on. The server must then learn
+// that the lease it is renewing no longer holds its record.
+func TestRenewalFailsOnceLeaseRecordIsReplaced(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	w := newTestCluster(t)
+	voter := w.server()
+	voter.create()
+	server := w.joinConfined(voter)
+	server.down() // The test takes the place of its lease loop.
+	typed := confined.NewClient(server.dialEtcd(voter, voter.options.Ports.Etcd))
+	record := &argonv1.Lease{ServerId: server.member.ID(), Ttl: durationpb.New(time.Minute)}
+	var id clientv3.LeaseID
+	w.until("the server has a lease", func() (err error) {
+		id, err = typed.GrantLease(ctx, record)
+		return err
+	})
+	renewals, err := typed.RenewLease(ctx)
+	mustSucceed(t, err)
+	renew := func() error {
+		_ = renewals.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(id)}) // Recv returns the reason.
+		return errorOf(renewals.Recv())
+	}
+	mustSucceed(t, renew())
+	mustSucceed(t, errorOf(typed.GrantLease(ctx, record)))
+	if err := renew(); status.Code(err) != codes.NotFound {
+		t.Errorf("renewal of the replaced lease: got %v, want NotFound", err)
 	}
 }

@@ -350,6 +350,6 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 		RunID:     s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
 			return s.member.Membership.HasKeys(ctx, m.view, id)
 		},
-		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate,
+		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate, DescribeFrozen: m.fence.DescribeFrozen,
 	}
 }

@@ -42,8 +42,12 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 	base.Go(func() error { return m.view.Run(baseCtx) })
 	base.Go(func() error { return m.events.Run(baseCtx) })
 	base.Go(func() error { return m.gate.Run(baseCtx, m.view) })
+	renewCtx, stopRenewing := context.WithCancel(baseCtx)
+	defer stopRenewing()
+	renewalsEnded := make(chan struct{})
 	base.Go(func() error {
-		return s.member.Lease.Keep(baseCtx, m.view, s.limitLease(baseCtx, m), m.onLeaseRenewed(baseCtx, s))
+		defer close(renewalsEnded)
+		return s.member.Lease.Keep(renewCtx, m.view, s.limitLease(baseCtx, m), m.onLeaseRenewed(baseCtx, s))
 	})
 	base.Go(func() error { return m.fence.Run(baseCtx) })
 	base.Go(func() error { return m.networks.RunFloatingIPs(baseCtx) })
@@ -69,6 +73,8 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 		<-leaving
 	}
 	if errors.Is(context.Cause(ctx), ErrRestart) {
+		stopRenewing()
+		<-renewalsEnded
 		s.holdLease(baseCtx, m)
 	}
 	cancelBase()

@@ -173,7 +173,7 @@ func (w *fixture) addServer(name string) {
 		Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 100 << 30, LargestFileBytes: 16 << 40}, CertificateSerial: "1", Capabilities: []argonv1.Capability{record.CapNetworks},
 	}
 	w.must(w.store.Servers.Create(w.t.Context(), s))
-	w.must(w.store.PutLease(w.t.Context(), 0, &argonv1.Lease{ServerId: id, Since: timestamppb.Now()}))
+	w.must(w.store.PutLease(w.t.Context(), 0, 0, &argonv1.Lease{ServerId: id, Since: timestamppb.Now()}))
 }
 
 func (w *fixture) must(err error) {

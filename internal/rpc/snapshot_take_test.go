@@ -134,7 +134,7 @@ func TestFreezesDoNotOverlap(t *testing.T) {
 func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	w.parts.RunID = "run"
-	w.must(w.store.PutLease(t.Context(), 0, &argonv1.Lease{ServerId: "A", RunId: "run"}))
+	w.must(w.store.PutLease(t.Context(), 0, 0, &argonv1.Lease{ServerId: "A", RunId: "run"}))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {

@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -51,7 +52,12 @@ func upOneVoter(t *testing.T) *outageCluster {
 			Roles: []argonv1.Role{argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE},
 		})
 		must(t, err)
-		c.Alive(voter, s)
+		c.Eventually(s.Name+" has reported its capabilities", func() bool {
+			res, _ := c.Status(voter)
+			return slices.ContainsFunc(res.GetServers(), func(v *argonv1.ServerView) bool {
+				return v.GetAlive() && v.GetServer().GetMeta().GetName() == s.Name && record.HasCapability(v.GetServer(), record.CapNetworks)
+			})
+		})
 	}
 	return &outageCluster{Cluster: c, stores: workers, rest: c.Servers()[:1]}
 }

@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -33,6 +34,9 @@ func TestAllLinksDown(t *testing.T) {
 
 	must(t, c.CutAll(t.Context()))
 	c.Eventually("the guest is frozen", func() bool { return len(executingGuests(t, home)) == 0 })
+	if out := c.Argon(home, "status"); !strings.Contains(out, "has frozen these workloads") || strings.Contains(out, "survives") {
+		t.Errorf("status does not explain the outage:\n%s", out)
+	}
 	time.Sleep(time.Until(began.Add(minOutage)))
 	must(t, c.HealAll(t.Context()))
 
@@ -134,7 +138,7 @@ func safetyScenarios() []outageScenario {
 	var scenarios []outageScenario
 	for _, f := range []outageScenario{
 		{name: "partial partition", fault: homeCutFromMajority},
-		{name: "replicas in the minority", fault: replicasCutFromMajority},
+		{name: "replicas in the minority", fault: replicasCutFromMajority, expect: keepsMemory}, // No takeover is possible.
 		{name: "cannot send", fault: homeCannotSend},
 		{name: "cannot receive", fault: homeCannotReceive},
 		{name: "daemon stopped", fault: homeStopped(devcluster.Daemon)},
@@ -143,15 +147,18 @@ func safetyScenarios() []outageScenario {
 		{name: "clock stepped forwards", fault: homeClockStepped(clockStep)},
 		{name: "clock stepped backwards", fault: homeClockStepped(-clockStep)},
 	} {
+		if f.expect == nil {
+			f.expect = recovers
+		}
 		// The fault lasts long enough for promises to expire and a takeover to complete.
-		scenarios = append(scenarios, outageScenario{name: f.name + " alone", fault: f.fault, lasts: 2 * time.Minute, expect: recovers})
+		scenarios = append(scenarios, outageScenario{name: f.name + " alone", fault: f.fault, lasts: 2 * time.Minute, expect: f.expect})
 		for _, outage := range []outageScenario{
 			{name: "all links are down", fault: allLinksDown},
 			{name: "catalog disks hang", fault: catalogHangs},
 			{name: "the majority is dead", fault: majorityKilled},
 		} {
 			scenarios = append(scenarios, outageScenario{
-				name: f.name + " while " + outage.name, fault: f.fault.during(outage.fault), lasts: 2 * time.Minute, expect: recovers,
+				name: f.name + " while " + outage.name, fault: f.fault.during(outage.fault), lasts: 2 * time.Minute, expect: f.expect,
 			})
 		}
 	}

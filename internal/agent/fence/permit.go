@@ -8,7 +8,6 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 )
@@ -57,13 +56,16 @@ type grounds struct {
 }
 
 // permit returns until when a guest may run, and its floating IPs may answer, without a lease.
+//
+// An exemption depends on the flag, and not on the pause or the policy that caused the flag. A server
+// that reconnects after a pause has ended therefore keeps its guests running until it has a lease.
 func (e grounds) permit(st *catalog.State, serverID string, g guest) network.Permit {
 	m := g.assigned(st, serverID)
 	switch {
 	case m == nil:
 		return network.Permit{}
-	case suspendsFencing(st, true) && st.Servers.Get(serverID).GetUnfenced() && e.flagProtects(serverFlag, g),
-		record.Stays(m) && m.GetAssignment().GetUnfenced() && e.flagProtects(g.ID, g):
+	case st.Servers.Get(serverID).GetUnfenced() && e.flagProtects(serverFlag, g),
+		m.GetAssignment().GetUnfenced() && e.flagProtects(g.ID, g):
 		return network.Permit{Link: boottime.Forever, FloatingIPs: boottime.Forever}
 	case stateless(st, m):
 		return network.Permit{Link: boottime.Forever}

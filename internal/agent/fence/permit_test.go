@@ -61,11 +61,13 @@ func TestPermit(t *testing.T) {
 		{"paused, exempted by the previous daemon", []change{paused, recorded, exempt, lapsed}, forever},
 		{"paused again while the flag is being cleared", []change{paused, recorded, exempt, clearing}, none},
 		{"paused after the lease lapsed", []change{paused, recorded, written, lapsed}, none},
-		{"no longer paused", []change{recorded, written, exempt}, none},
+		{"pause ended while the server had no lease", []change{recorded, written, exempt, lapsed}, forever},
+		{"no longer paused", []change{recorded, exempt, clearing}, none},
+		{"flag cleared by an operator", []change{paused, written, exempt}, none},
 		{"only server", []change{recorded, written, func(c *permitCase) { c.st.Servers.Delete("other") }}, forever},
 		{"stay", []change{stays, staysFlag}, forever},
 		{"stay without the flag", []change{stays}, none},
-		{"policy changed from stay", []change{staysFlag, exempt}, none},
+		{"policy changed from stay", []change{staysFlag, exempt, func(c *permitCase) { c.flags["m-2"] = false }}, none},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := &permitCase{

@@ -51,12 +51,27 @@ type Stats struct {
 
 // Stats returns the current statistics. Frozen is 0 if the supervisor does not respond.
 func (c *Coordinator) Stats(ctx context.Context) Stats {
-	guests, _ := c.guests(ctx)
+	frozen := c.frozen(ctx)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	stats := c.stats
-	stats.Frozen = len(slices.DeleteFunc(guests, func(g guest) bool { return !g.Frozen }))
+	stats.Frozen = len(frozen)
 	return stats
+}
+
+// DescribeFrozen returns a sentence that names the guests that are frozen now. It returns "" if there
+// are none, or if the supervisor does not respond.
+func (c *Coordinator) DescribeFrozen(ctx context.Context) string {
+	frozen := c.frozen(ctx)
+	if len(frozen) == 0 {
+		return ""
+	}
+	return "this server has frozen these workloads until it has a lease again: " + names(frozen)
+}
+
+func (c *Coordinator) frozen(ctx context.Context) []guest {
+	guests, _ := c.guests(ctx) // The callers document that an error yields no guests.
+	return slices.DeleteFunc(guests, func(g guest) bool { return !g.Frozen })
 }
 
 // report counts an outage that has just ended, and records an event if it affected any guest.

@@ -358,15 +358,16 @@ func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
 	return noMachineStep
 }
 
-// noteStop records when a stop was first requested.
+// noteStop records when a stop was first requested. The stop timeout starts again for as long as the
+// server has no lease (leased is false), because a frozen guest cannot shut down.
 //
 // A stop request can be withdrawn after the power button was pressed. If the guest is then still
 // running when the stop timeout expires, noteStop forgets the button press. A later poweroff
 // therefore counts as initiated by the guest.
-func (g *guestSeen) noteStop(m *argonv1.Machine, now time.Time) {
+func (g *guestSeen) noteStop(m *argonv1.Machine, leased bool, now time.Time) {
 	stops := stopRequested(m, *g)
 	switch {
-	case stops && g.stop.since.IsZero():
+	case stops && (g.stop.since.IsZero() || !leased):
 		g.stop.since = now
 	case !stops:
 		g.stop.since = time.Time{}

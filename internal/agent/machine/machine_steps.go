@@ -164,7 +164,7 @@ func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) ma
 	seen := machineSeen{doing: local.doing}
 	suspending := beingSuspended(p.plan.State, m)
 	for _, g := range local.guests {
-		g.noteStop(m, p.plan.Now)
+		g.noteStop(m, p.plan.Allowed, p.plan.Now)
 		if g.phase.is == restored && m.GetRun().GetResume() == nil {
 			_ = p.rc.table.transition(g, restoreSettled, "") // This transition is always valid here.
 		}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -103,6 +104,11 @@ func TestNextForMachine(t *testing.T) {
 		{name: "unassigned", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: noMachineStep},
 		{name: "runs", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), want: noMachineStep},
 		{name: "running without a lease is left to the supervisor", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: noMachineStep},
+		{name: "marked as lost, and still without a lease", machine: func() *argonv1.Machine {
+			m := placed(wantRunning)
+			m.Status = &argonv1.MachineStatus{BeforeLoss: &argonv1.ReportedState{}}
+			return m
+		}(), seen: guest(func(*guestSeen) {}), barred: true},
 		{name: "found running", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "found running without a record", seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "machine removed", seen: with(func(*guestSeen) {}), want: kill},
@@ -183,7 +189,7 @@ func TestNextForMachine(t *testing.T) {
 func TestStopWithdrawnAfterIgnoredPowerButton(t *testing.T) {
 	g := runningGuest()
 	state := func(m *argonv1.Machine, at time.Time) argonv1.MachineState {
-		g.noteStop(m, at)
+		g.noteStop(m, true, at)
 		o, _ := observe(m, "a", machineSeen{guests: []guestSeen{g}, disks: disksSeen{ready: true}}, true)
 		return o.state
 	}
@@ -208,6 +214,20 @@ func TestStopWithdrawnAfterIgnoredPowerButton(t *testing.T) {
 	}
 	if got := nextForStop(placed(wantStopped), g, noon.Add(20*time.Second)); got != pressPower {
 		t.Errorf("second stop: step is %v", got)
+	}
+}
+
+func TestStopTimeoutExcludesOutage(t *testing.T) {
+	m, g := placed(wantStopped), runningGuest()
+	timeout := record.StopTimeout(m)
+	for _, step := range []struct {
+		at           time.Duration
+		leased, kill bool
+	}{{0, true, false}, {2 * timeout, false, false}, {2*timeout + time.Second, true, false}, {3 * timeout, true, true}} {
+		g.noteStop(m, step.leased, noon.Add(step.at))
+		if got := nextForStop(m, g, noon.Add(step.at)); (got == kill) != step.kill {
+			t.Errorf("after %v: step is %v", step.at, got)
+		}
 	}
 }
 

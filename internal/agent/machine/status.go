@@ -59,6 +59,9 @@ func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool
 		if g.exited || g.epoch != m.GetAssignment().GetEpoch() || !g.adopted || inTransit(g) || beingSent(m, g) {
 			return observation{}, false
 		}
+		if !allowed && m.GetStatus().GetBeforeLoss() != nil {
+			return observation{}, false // The controller would mark the machine as lost again.
+		}
 		return observeGuest(m, g, seen.disks), true
 	}
 	switch {

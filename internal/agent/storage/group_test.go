@@ -38,7 +38,7 @@ func newTwoDisks(t *testing.T, group mirror.Group) *twoDisks {
 	log := slog.New(slog.DiscardHandler)
 	store, err := catalog.Create(ctx, catalogtest.Start(t), &argonv1.Cluster{Id: "C", Name: "test"})
 	must(t, err)
-	must(t, store.PutLease(ctx, 0, &argonv1.Lease{ServerId: "S", Since: timestamppb.Now()}))
+	must(t, store.PutLease(ctx, 0, 0, &argonv1.Lease{ServerId: "S", Since: timestamppb.Now()}))
 	view := catalog.NewView(store, log)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = view.Run(ctx) })

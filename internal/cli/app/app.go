@@ -434,7 +434,7 @@ var Details = []output.Column[*argonv1.AppView]{
 		if policy := v.GetApp().GetSpec().GetTemplate().GetOnFailure(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(policy))
 		}
-		return output.Plain("")
+		return output.Plain("auto (stay with a local volume, otherwise restart)")
 	}},
 	{Name: "on update failure", Value: func(v *argonv1.AppView) output.Cell {
 		if action := v.GetApp().GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {

@@ -14,7 +14,8 @@ func appProblem(v *argonv1.AppView) string {
 		return problem
 	}
 	for _, m := range v.GetInstances() {
-		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
+		// An instance with BeforeLoss is waiting for a lost server, where it may still be running.
+		if s := m.GetMachine().GetStatus(); s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil {
 			return describeInstance(m.GetMachine())
 		}
 	}

@@ -107,6 +107,13 @@ func unmount(ctx context.Context, disk, dir string) error {
 	if err := Unmount(ctx, dir); err != nil {
 		return err
 	}
+	// A mount namespace that was created meanwhile, such as a container's in another dev cluster, has
+	// a copy of the mount. Removing the mount point detaches all such copies.
+	if unix.Rmdir(dir) == nil {
+		if err := os.Mkdir(dir, 0o700); err != nil {
+			return err
+		}
+	}
 	for {
 		out, err := exec.CommandContext(ctx, "losetup", "-j", disk).Output()
 		if err != nil {

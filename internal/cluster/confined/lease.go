@@ -52,7 +52,7 @@ func (c call) grantLease(ctx context.Context, req *confinedv1.GrantLeaseRequest)
 	if err != nil {
 		return nil, fmt.Errorf("grant a lease to server %s: %w", c.caller, err)
 	}
-	return &confinedv1.GrantLeaseResponse{LeaseId: granted.GetID()}, c.Store.PutLease(ctx, clientv3.LeaseID(granted.GetID()), l)
+	return &confinedv1.GrantLeaseResponse{LeaseId: granted.GetID()}, c.Store.PutLease(ctx, clientv3.LeaseID(granted.GetID()), granted.GetHeader().GetRevision(), l)
 }
 
 // renewLease hands the stream to etcd's own keep-alive handler.
@@ -71,12 +71,11 @@ func (g *Gateway) renewLease(_ any, stream grpc.ServerStream) error {
 }
 
 // renewalServer forwards lease renewals to etcd, but only for the calling server's own lease. It
-// checks the lease's owner once per stream, so each renewal costs no more than a direct renewal in
-// etcd.
+// checks that for every renewal, because a stalled voter may execute an earlier GrantLease at any time.
+// The server would then be renewing a lease that no longer holds its record.
 type renewalServer struct {
 	grpc.ServerStream
 	gateway *Gateway
-	owned   clientv3.LeaseID
 }
 
 func (r *renewalServer) Recv() (*etcdserverpb.LeaseKeepAliveRequest, error) {
@@ -84,11 +83,8 @@ func (r *renewalServer) Recv() (*etcdserverpb.LeaseKeepAliveRequest, error) {
 	if err := r.RecvMsg(req); err != nil {
 		return nil, err
 	}
-	if id := clientv3.LeaseID(req.GetLeaseId()); id != r.owned {
-		if err := r.checkOwner(id); err != nil {
-			return nil, err
-		}
-		r.owned = id
+	if err := r.checkOwner(clientv3.LeaseID(req.GetLeaseId())); err != nil {
+		return nil, err
 	}
 	return &etcdserverpb.LeaseKeepAliveRequest{ID: req.GetLeaseId()}, nil
 }

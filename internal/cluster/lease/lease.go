@@ -211,8 +211,8 @@ func KeepFor(ctx context.Context, t Tenant, onRenewed func(until time.Duration))
 }
 
 // Hold extends this server's lease so that it lasts for at least d without renewals, to cover a
-// daemon restart. If the daemon does not come back, failover is delayed by the same time. Call Hold
-// when Holder.Keep is about to return. It calls onRenewed as Keep does.
+// daemon restart. If the daemon does not come back, failover is delayed by the same time. Holder.Keep
+// must have returned, or it could replace the extended lease with a shorter one. Hold calls onRenewed as Keep does.
 func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until time.Duration)) error {
 	p, err := h.Session()
 	if err != nil {
@@ -342,7 +342,7 @@ func (k *leaseRenewer) replace(ctx context.Context, until time.Duration) (client
 	if err := limit(); err != nil {
 		return clientv3.NoLease, err
 	}
-	return res.ID, k.store.PutLease(ctx, res.ID, k.record)
+	return res.ID, k.store.PutLease(ctx, res.ID, res.GetRevision(), k.record)
 }
 
 // recordRenewal publishes the new deadline after a renewal that was sent at the given time has

@@ -77,7 +77,7 @@ func TestStaleFailoverIsRejected(t *testing.T) {
 	}
 	lease, err := cli.Grant(ctx, 3600)
 	must(err)
-	must(store.PutLease(ctx, lease.ID, &argonv1.Lease{ServerId: "returned"}))
+	must(store.PutLease(ctx, lease.ID, 0, &argonv1.Lease{ServerId: "returned"}))
 	_, err = store.Servers.Update(ctx, "unfenced", func(s *argonv1.Server) error { s.Unfenced = true; return nil })
 	must(err)
 	done, left, err := Options{Store: store, Log: slog.New(slog.DiscardHandler)}.change(ctx, actions)

@@ -79,7 +79,7 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 
 // migrationTarget chooses the target server for a live migration. If the machine cannot be
 // live-migrated, the error says why. A failed live migration is not retried, unless the target
-// server of that attempt has gone down.
+// server of that attempt has gone down or an outage has interrupted the attempt.
 func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err error) {
 	failed := workload.FailedDrainMigration(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
@@ -89,10 +89,17 @@ func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err erro
 		return "", errors.New("it is not running")
 	case !hardware.Migratable(m.GetSpec().GetModel()):
 		return "", errors.New("it uses NVMe disks, which prevent live migration")
-	case failed != nil && placement.Alive(p.st, failed.GetToServerId()):
+	case failed != nil && placement.Alive(p.st, failed.GetToServerId()) && !p.interruptedByOutage(failed):
 		return "", fmt.Errorf("live migration failed: %s", failed.GetFailure())
 	}
 	return machines.PlaceElsewhere(p.projectedLedger(m), m)
+}
+
+// interruptedByOutage reports whether an outage has affected either server of a live migration since
+// the controller requested it.
+func (p *Planner) interruptedByOutage(r *argonv1.MigrationReport) bool {
+	outage := later(p.seen.lastOutage(r.GetFromServerId()), p.seen.lastOutage(r.GetToServerId()))
+	return r.GetSince() != nil && outage.After(r.GetSince().AsTime())
 }
 
 // unplaceableReason returns why a machine cannot currently run on another server, or "" if it can.

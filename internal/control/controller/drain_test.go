@@ -120,6 +120,12 @@ func TestDrainMovesMachines(t *testing.T) {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)).ToServerId = "c" },
 			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moving"},
 		},
+		"migration is retried if a lease began during the attempt": {
+			func(f fixture) {
+				failed(f.machine("m", "a", wantsRun, isRunning)).Since = timestamppb.New(noon.Add(-25 * time.Hour))
+			},
+			[]string{"m on a, epoch 3, migrating to b at epoch 5", "machine-moving"},
+		},
 		"machine stays after a cancelled migration": {
 			func(f fixture) { failed(f.machine("m", "a", wantsRun, isRunning)).Cancelled = true },
 			[]string{"machine-not-moved"},

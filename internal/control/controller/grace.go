@@ -138,11 +138,11 @@ func (o Observation) massExpiry(next Observation, st *catalog.State, now time.Ti
 // maySharePartition reports whether a server that has a lease may be in the same network partition as
 // a server that has none. Such servers lose and regain their leases at slightly different times. The
 // first server's lease is therefore either about to expire, or has only just been acquired again.
+// Each case lasts for at most one grace period, so a server cannot use them to block a failover.
 func (o Observation) maySharePartition(st *catalog.State, serverID, absentID string, now time.Time) bool {
 	a, absent := o.absent[absentID]
-	leased := o.leases[serverID].at
-	returning := leased.After(a.since) && now.Sub(leased) < GracePeriod(st)
-	return absent && (returning || slices.Contains(o.late, serverID))
+	leaving := now.Sub(a.since) < GracePeriod(st) && slices.Contains(o.late, serverID)
+	return absent && (leaving || o.returned[serverID].After(a.since))
 }
 
 // mostInOneZone returns the largest number of the given servers that share a zone at any level of

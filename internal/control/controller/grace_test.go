@@ -94,6 +94,23 @@ func TestGracePeriods(t *testing.T) {
 	}
 }
 
+// An instance cannot report during an outage, so its update deadline counts from the outage's end.
+func TestStatusAgeExcludesOutage(t *testing.T) {
+	f := newFixture("a")
+	f.Apps.Put("g", &argonv1.App{Meta: meta("g"), Updating: true})
+	m := f.machine("m", "a", run, running)
+	m.InstanceOf = &argonv1.InstanceOf{AppId: "g"}
+	f.Relink()
+	seen, now := f.watched(noon), noon.Add(time.Minute)
+	if age := seen.statusAge(m, now); age < time.Minute {
+		t.Fatalf("age without an outage = %v", age)
+	}
+	seen = seen.observe(f.State, now, signals{leasedSince: now.Add(-time.Second)})
+	if age := seen.statusAge(m, now); age != time.Second {
+		t.Errorf("age = %v, want 1s", age)
+	}
+}
+
 // Only a recent response counts. A probe that is still waiting does not.
 func TestProbeResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -98,6 +98,7 @@ func TestFailoverWaitsForReplicasInTheSamePartition(t *testing.T) {
 	}{
 		{"replica is healthy", nil, 0, 0, never, 0},
 		{"replica renews late", nil, 2, 2, never, 2},
+		{"replica is always late", nil, 100, 100, never, 6},
 		{"another replica is healthy", []string{"c:in"}, 1, 20, never, 0},
 		{"another replica is out of sync", []string{"c:out"}, 2, 2, never, 2},
 		{"both return, the replica first", nil, 1, 20, 22, never},

@@ -25,7 +25,9 @@ type Observation struct {
 	statuses map[string]sighting
 	// absent holds the servers that have no lease, by ID.
 	absent map[string]absence
-	grace  grace
+	// returned holds the time at which each server ended an absence, for one grace period.
+	returned map[string]time.Time
+	grace    grace
 	// late lists the servers whose leases are about to expire.
 	late []string
 }
@@ -62,11 +64,17 @@ func (o Observation) observe(st *catalog.State, now time.Time, sig signals) Obse
 		checkpoints: map[string]sighting{},
 		statuses:    map[string]sighting{},
 		absent:      map[string]absence{},
+		returned:    map[string]time.Time{},
 		late:        sig.late,
 	}
 	settled := false
 	for id, l := range st.Leases.All() {
 		next.leases[id] = updateSighting(o.leases, id, l.GetRevision(), now)
+		if _, was := o.absent[id]; was {
+			next.returned[id] = now
+		} else if at, known := o.returned[id]; known && now.Sub(at) < GracePeriod(st) {
+			next.returned[id] = at
+		}
 		settled = settled || !isRecent(next.leases[id], st, now)
 	}
 	for id := range st.Servers.All() {
@@ -123,13 +131,20 @@ func (o Observation) checkpointStateAge(c *argonv1.Checkpoint, now time.Time) ti
 }
 
 // statusAge returns how long the observer has seen an instance in its current status. It is 0 unless
-// the instance's app is being updated or is a job with a time limit.
+// the instance's app is being updated or is a job with a time limit. It counts again after an outage,
+// during which the instance may have been frozen and could not report.
 func (o Observation) statusAge(m *argonv1.Machine, now time.Time) time.Duration {
 	s, known := o.statuses[m.GetMeta().GetId()]
 	if !known || s.version != statusVersion(m) {
 		return 0
 	}
-	return now.Sub(s.at)
+	return now.Sub(later(s.at, o.lastOutage(m.GetAssignment().GetServerId())))
+}
+
+// lastOutage returns the end of the latest outage that may have affected a server: a lapse of the
+// observer's lease, or the restart or absence that preceded the server's own lease.
+func (o Observation) lastOutage(serverID string) time.Time {
+	return later(o.grace.outageEnd, o.leases[serverID].at)
 }
 
 func statusVersion(m *argonv1.Machine) int64 { return m.GetStatus().GetSince().AsTime().UnixNano() }

@@ -34,7 +34,7 @@ func TestRunReportsLostServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		ahead := timestamppb.New(time.Now().Add(2 * time.Hour))
-		if err := store.PutLease(ctx, l.ID, &argonv1.Lease{ServerId: id, Since: ahead}); err != nil {
+		if err := store.PutLease(ctx, l.ID, 0, &argonv1.Lease{ServerId: id, Since: ahead}); err != nil {
 			t.Fatal(err)
 		}
 		return l.ID

@@ -69,6 +69,9 @@ type Parts struct {
 	// Lost returns the servers that are considered failed, each with the time at which this server
 	// noticed the failure.
 	Lost func() map[string]time.Time
+	// DescribeFrozen returns a warning about the workloads that this server has frozen, or "" if there
+	// are none. The field may be nil.
+	DescribeFrozen func(context.Context) string
 	// Secrets holds the secret encryption keys.
 	Secrets *secret.Keys
 	// SignCertificate issues a certificate for an app instance's public key. See package

@@ -178,9 +178,17 @@ func (s Bootstrap) Status(ctx context.Context, _ *argonv1.StatusRequest) (*argon
 	}
 	st := p.View.State()
 	fillStatus(res, st, p.EntryServer(ctx), p.Now())
-	if st.ScopeServerID == "" {
+	quorum := res.GetState() != argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
+	if quorum && st.ScopeServerID == "" { // A stale state says nothing about the next failure.
 		res.SpareCapacity = machines.Reserve(p.Ledgers.Of(st))
 		res.Survivability = survivability(st, res.GetSpareCapacity())
+	}
+	if !quorum && p.DescribeFrozen != nil {
+		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+		defer cancel()
+		if frozen := p.DescribeFrozen(ctx); frozen != "" {
+			res.Warnings = slices.Insert(res.Warnings, 0, frozen)
+		}
 	}
 	ops.CallerScope(ctx, st).RedactStatus(res)
 	if ops.CallerFrom(ctx).By != nil {

@@ -350,8 +350,8 @@ func checkReleasable(st *catalog.State, a *argonv1.FloatingIP) error {
 		return nil
 	}
 	server := ops.ServerName(st, id)
-	return ops.Errorf(ops.ReasonServerDown, "%s: server %s is lost, and may still answer for the address until machine %s has failed over",
-		ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}, server, m.GetMeta().GetName()).
+	return ops.Errorf(ops.ReasonServerDown, "%s: server %s is lost, and may still answer for the address for as long as it may be running %s %s",
+		ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}, server, record.Noun(m), m.GetMeta().GetName()).
 		Suggest(ops.Remedy(ops.ActionConfirmOff, "server", server))
 }
 
