@@ -104,11 +104,6 @@ func TestNextForMachine(t *testing.T) {
 		{name: "unassigned", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: noMachineStep},
 		{name: "runs", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), want: noMachineStep},
 		{name: "running without a lease is left to the supervisor", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: noMachineStep},
-		{name: "marked as lost, and still without a lease", machine: func() *argonv1.Machine {
-			m := placed(wantRunning)
-			m.Status = &argonv1.MachineStatus{BeforeLoss: &argonv1.ReportedState{}}
-			return m
-		}(), seen: guest(func(*guestSeen) {}), barred: true},
 		{name: "found running", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "found running without a record", seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "machine removed", seen: with(func(*guestSeen) {}), want: kill},
@@ -258,6 +253,11 @@ func TestObserve(t *testing.T) {
 	}{
 		{name: "elsewhere", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b"}}},
 		{name: "runs", machine: placed(wantRunning), seen: guest(func(*guestSeen) {}), want: stateRunning},
+		{name: "marked as lost, and still without a lease", machine: func() *argonv1.Machine {
+			m := placed(wantRunning)
+			m.Status = &argonv1.MachineStatus{BeforeLoss: &argonv1.ReportedState{}}
+			return m
+		}(), seen: guest(func(*guestSeen) {}), barred: true},
 		{name: "found running", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.adopted = false })},
 		{name: "gone", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.exited = true })},
 		{name: "old epoch", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.epoch = 2 })},
