@@ -69,7 +69,7 @@ func TestDaemonRestartWithoutQuorum(t *testing.T) {
 		must(t, home.Kill(t.Context(), devcluster.Daemon))
 		awaitServices(when)
 	}
-	if out := c.ArgonFails(home, "status"); !strings.Contains(out, "waiting for quorum") {
+	if out := c.Argon(home, "status"); !strings.Contains(out, "waiting for quorum") {
 		t.Errorf("status without quorum: %s", out)
 	}
 	if thawed := harness.Executing(frozen); len(thawed) > 0 {
