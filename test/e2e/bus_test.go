@@ -88,7 +88,7 @@ func TestBus(t *testing.T) {
 }
 
 // jetStreamOf returns a JetStream client that uses the bus socket of the app's instance on server
-// s.
+// s. It returns once the bus responds.
 func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) jetstream.JetStream {
 	t.Helper()
 	v, err := c.AppView(c.S(1), app)
@@ -103,6 +103,14 @@ func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app str
 		t.Cleanup(conn.Close)
 		js, err := jetstream.New(conn)
 		must(t, err)
+		// A server joins the mesh when its first client connects. Requests have no responder until
+		// the server has a route to the bus.
+		c.Eventually("the bus responds to "+app+" on "+s.Name, func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := js.AccountInfo(ctx)
+			return err == nil
+		})
 		return js
 	}
 	t.Fatalf("app %s has no instance on %s", app, s.Name)

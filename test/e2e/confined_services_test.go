@@ -48,16 +48,13 @@ func TestServicesOnConfinedServer(t *testing.T) {
 		t.Errorf("certificate on the confined server: %v", err)
 	}
 
-	web := jetStreamOf(t, c, worker, "web")
-	c.Eventually("a stream is created from the confined server", func() bool {
-		_, err := web.CreateOrUpdateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
-		return err == nil
-	})
+	_, err = jetStreamOf(t, c, worker, "web").CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders"}})
+	must(t, err)
 	_, err = jetStreamOf(t, c, voter, "web").Publish(t.Context(), "orders", nil)
 	must(t, err)
-	stranger := jetStreamOf(t, c, worker, "stranger")
-	c.Eventually("another app on the confined server sees no stream", func() bool {
-		info, err := stranger.AccountInfo(t.Context())
-		return err == nil && info.Streams == 0
-	})
+	info, err := jetStreamOf(t, c, worker, "stranger").AccountInfo(t.Context())
+	must(t, err)
+	if info.Streams != 0 {
+		t.Errorf("another app on the confined server sees %d streams, want none", info.Streams)
+	}
 }

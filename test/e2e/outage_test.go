@@ -34,7 +34,7 @@ func TestAllLinksDown(t *testing.T) {
 
 	must(t, c.CutAll(t.Context()))
 	c.Eventually("the guest is frozen", func() bool { return len(executingGuests(t, home)) == 0 })
-	if out := c.Argon(home, "status"); !strings.Contains(out, "has frozen these workloads") || strings.Contains(out, "survives") {
+	if out := c.Argon(home, "status"); !strings.Contains(out, "has frozen these workloads") || strings.Contains(out, "the loss of") {
 		t.Errorf("status does not explain the outage:\n%s", out)
 	}
 	time.Sleep(time.Until(began.Add(minOutage)))
