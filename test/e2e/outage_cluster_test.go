@@ -24,6 +24,10 @@ const (
 	storeLabel = "data=yes"
 )
 
+// outageWatchInterval is how often the workloads are polled. Five servers already load a small host,
+// and faster polling would starve the emulated guest that it observes.
+const outageWatchInterval = 200 * time.Millisecond
+
 // outageCluster is a cluster for TestOutages. Requests go to s1, which is always a voter.
 type outageCluster struct {
 	*harness.Cluster
@@ -152,7 +156,8 @@ func (c *outageCluster) beginRound(t *testing.T, lasts time.Duration) *outageRou
 		r.awaitHealthy()
 	}
 	r.began, r.qemu = time.Now(), r.QEMUs(machine)[0]
-	r.WatchExclusive(machine, 50*time.Millisecond)
+	r.WatchInterval = outageWatchInterval
+	r.WatchExclusive(machine, outageWatchInterval)
 	r.WatchLAN(netip.MustParseAddr(outageIP))
 	r.machineCount, r.dbCount = r.Watch(port, r.peer), r.WatchPage(singletonPort, "count", r.peer)
 	r.awaitProgress()

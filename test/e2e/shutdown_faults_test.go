@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -65,6 +66,10 @@ func shutdownCommandIsInterrupted(c *harness.Cluster, cmd *shutdownCommand) {
 	c.Eventually("the shutdown is complete", func() bool {
 		return strings.Contains(c.Argon(cmd.server, "status"), "all workloads have stopped")
 	})
+	c.Argon(cmd.server, "cluster", "shutdown", "--yes")
+	if events := c.Events(cmd.server, "cluster-shutdown-started", time.Time{}); len(events) != 1 {
+		c.T.Errorf("repeating the command left %d events for the start of the shutdown, want 1", len(events))
+	}
 	c.Argon(cmd.server, "cluster", "shutdown", "--cancel")
 }
 

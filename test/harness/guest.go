@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,10 +99,10 @@ func buildGuest(t testing.TB, script, image string, args ...string) {
 	}
 }
 
-// watchInterval is how often a Watcher polls the guest. It is slightly shorter than the interval at
-// which the guest increments its counter. Polling faster would be costly, because the emulated
-// guest forks a process for each request.
-const watchInterval = 50 * time.Millisecond
+// defaultWatchInterval is how often a Watcher polls the guest. It is slightly shorter than the
+// interval at which the guest increments its counter. Polling faster would be costly, because the
+// emulated guest forks a process for each request.
+const defaultWatchInterval = 50 * time.Millisecond
 
 // Watcher continuously polls the counter of a test guest, through the guest's published port on
 // several servers, and records the values. A reported value counts as acknowledged, because the
@@ -137,7 +138,7 @@ func (c *Cluster) WatchPage(port int, page string, servers ...*devcluster.Server
 		w.urls = append(w.urls, guestURL(s, port)+page)
 	}
 	w.http = c.guestClient()
-	w.wg.Go(func() { w.loop(ctx) })
+	w.wg.Go(func() { w.loop(ctx, cmp.Or(c.WatchInterval, defaultWatchInterval)) })
 	c.T.Cleanup(w.Stop)
 	return w
 }
@@ -162,7 +163,7 @@ func (w *Watcher) Stop() {
 	w.wg.Wait()
 }
 
-func (w *Watcher) loop(ctx context.Context) {
+func (w *Watcher) loop(ctx context.Context, interval time.Duration) {
 	for n := 0; ctx.Err() == nil; n++ {
 		r, err := counter.Fetch(ctx, w.http, w.urls[n%len(w.urls)])
 		if err == nil {
@@ -170,7 +171,7 @@ func (w *Watcher) loop(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(watchInterval):
+		case <-time.After(interval):
 		}
 	}
 }

@@ -88,6 +88,8 @@ func NeedRoot(t testing.TB) {
 type Cluster struct {
 	*devcluster.Cluster
 	T testing.TB
+	// WatchInterval, if positive, overrides how often a new Watcher polls its guest.
+	WatchInterval time.Duration
 }
 
 // Up starts a cluster. Automatic rebalancing is off unless the test enables it, because most tests

@@ -825,7 +825,7 @@ func (Firmware) EnumDescriptor() ([]byte, []int) {
 type FailoverPolicy int32
 
 const (
-	// The same as RESTART.
+	// The default: STAY for a workload that is created with a local volume, and otherwise RESTART.
 	FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED FailoverPolicy = 0
 	// Boot from the current disks. No acknowledged write is lost.
 	FailoverPolicy_FAILOVER_POLICY_RESTART FailoverPolicy = 1

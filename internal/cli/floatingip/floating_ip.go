@@ -189,16 +189,16 @@ func columns(sess *session.Session) []output.Column[*argonv1.FloatingIPView] {
 		}},
 		{Name: "network", Value: func(v view) output.Cell { return output.Plain(v.GetNetwork()) }},
 		{Name: "target", Value: func(v view) output.Cell { return output.Plain(targetText(v)) }},
-		{Name: "server", Value: func(v view) output.Cell { return output.Plain(cmp.Or(v.GetServer(), "none")) }},
+		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServer()) }},
 		{Name: "age", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetFloatingIp().GetMeta().GetCreated()))
 		}},
+		{Name: "problem", Value: func(v view) output.Cell { return output.Plain(v.GetProblem()) }},
 	}
 }
 
 // details holds the extra columns that are shown for a single floating IP.
 var details = []output.Column[*argonv1.FloatingIPView]{
-	{Name: "problem", Value: func(v *argonv1.FloatingIPView) output.Cell { return output.Plain(cmp.Or(v.GetProblem(), "-")) }},
 	{Name: "unavailable on", Value: func(v *argonv1.FloatingIPView) output.Cell {
 		return output.Plain(cmp.Or(strings.Join(v.GetUnavailableServers(), ", "), "-"))
 	}},

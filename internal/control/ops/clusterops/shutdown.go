@@ -19,13 +19,17 @@ func (s Cluster) ShutDownCluster(ctx context.Context, _ *argonv1.ShutDownCluster
 	}
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
+	var repeated bool
 	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
+		repeated = record.ShuttingDown(c)
 		c.Shutdown = clustershutdown.Begin(c.GetShutdown(), catalog.NewID(), s.Parts.Now())
 	})
 	if err != nil {
 		return nil, ops.QuorumError(ctx, err)
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "cluster-shutdown-started", "stopping all workloads by priority")
+	if !repeated {
+		s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "cluster-shutdown-started", "stopping all workloads by priority")
+	}
 	st = st.Clone()
 	st.Cluster = c
 	return &argonv1.ShutDownClusterResponse{Shutdown: clustershutdown.Progress(st)}, nil
