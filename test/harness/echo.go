@@ -62,18 +62,22 @@ func (t *EchoSession) sendLoop() {
 }
 
 func (t *EchoSession) receiveLoop() {
-	lines, last := bufio.NewScanner(t.conn), time.Now()
-	for lines.Scan() {
-		if want := fmt.Sprint(t.echoed.Add(1)); lines.Text() != want {
-			t.c.T.Errorf("line %s was echoed as %q", want, lines.Text())
+	lines, last := bufio.NewReader(t.conn), time.Now()
+	for {
+		line, err := lines.ReadString('\n')
+		if err != nil { // Close may cut a line short, so an incomplete line is not verified.
+			if !t.closed.Load() {
+				t.c.T.Errorf("connection closed after %d lines: %v", t.echoed.Load(), err)
+			}
+			return
+		}
+		if want := fmt.Sprintln(t.echoed.Add(1)); line != want {
+			t.c.T.Errorf("line %q was echoed as %q", want, line)
 			return
 		}
 		now := time.Now()
 		t.longest.Store(max(t.longest.Load(), int64(now.Sub(last))))
 		last = now
-	}
-	if !t.closed.Load() {
-		t.c.T.Errorf("connection closed after %d lines: %v", t.echoed.Load(), lines.Err())
 	}
 }
 
