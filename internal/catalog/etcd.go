@@ -35,7 +35,7 @@ func (e etcd) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*
 }
 
 func (e etcd) Put(ctx context.Context, key, value string, opts ...clientv3.OpOption) error {
-	_, err := retryStopped(ctx, func(ctx context.Context) error {
+	_, err := retryWrite(ctx, func(ctx context.Context) error {
 		_, err := e.Client.Put(ctx, key, value, opts...)
 		return err
 	})
@@ -43,7 +43,7 @@ func (e etcd) Put(ctx context.Context, key, value string, opts ...clientv3.OpOpt
 }
 
 func (e etcd) Delete(ctx context.Context, key string, opts ...clientv3.OpOption) error {
-	_, err := retryStopped(ctx, func(ctx context.Context) error {
+	_, err := retryWrite(ctx, func(ctx context.Context) error {
 		_, err := e.Client.Delete(ctx, key, opts...)
 		return err
 	})
@@ -53,11 +53,11 @@ func (e etcd) Delete(ctx context.Context, key string, opts ...clientv3.OpOption)
 // Txn runs the "then" operations if the guards hold. If they do not hold, it runs the read
 // operations in "otherwise".
 //
-// Txn retries if a voter stops during an attempt. The interrupted attempt may have been applied,
+// Txn retries if a voter goes away during an attempt. The interrupted attempt may have been applied,
 // which would make the guards fail on the retry. In that case, Txn returns ErrIndeterminate
 // together with the results of the reads.
 func (e etcd) Txn(ctx context.Context, guards []clientv3.Cmp, then, otherwise []clientv3.Op) (res *clientv3.TxnResponse, err error) {
-	interrupted, err := retryStopped(ctx, func(ctx context.Context) (err error) {
+	interrupted, err := retryWrite(ctx, func(ctx context.Context) (err error) {
 		res, err = e.Client.Txn(ctx).If(guards...).Then(then...).Else(otherwise...).Commit()
 		return err
 	})

@@ -3,38 +3,49 @@ package catalog
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file retries writes that reached a voter while its etcd member was stopping, which happens
-// after a change of voters. The etcd client retries reads automatically but never writes, because
-// the member may have proposed the write before it stopped.
+// This file retries writes that were sent to a voter that has gone away. The voter may have crashed,
+// lost its link, or stopped its etcd member after a change of voters. The etcd client retries reads
+// automatically but never writes, because the member may already have proposed the write.
 
-// stoppedPause is the pause before a write is sent to the next voter.
-const stoppedPause = 25 * time.Millisecond
+// retryPause is the pause before a write is sent to the next voter.
+const retryPause = 25 * time.Millisecond
 
 // ErrIndeterminate reports that a change may or may not have been committed.
-var ErrIndeterminate = errors.New("a voter stopped while the change was being committed, and its outcome is unknown")
+var ErrIndeterminate = errors.New("a voter became unavailable while the change was being committed, and its outcome is unknown")
 
-// retryStopped calls write, and retries for up to requestTimeout while write fails because a voter
-// is stopping. The write must be safe to repeat. The result "interrupted" is the first error that a
-// stopping voter caused, or nil. The result err is the error of the last attempt.
-func retryStopped(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
+// voterGone reports whether a request failed because its voter stopped or its connection broke. It
+// is false if a voter refused the request, because a prompt retry would add to an overload.
+func voterGone(err error) bool {
+	// gRPC uses the same code for refusals and for broken connections, so only the text differs.
+	s, _ := status.FromError(err)
+	return errors.Is(err, rpctypes.ErrStopped) || s.Code() == codes.Unavailable && strings.HasPrefix(s.Message(), "error reading from server")
+}
+
+// retryWrite calls write, and retries for up to requestTimeout while write fails because a voter has
+// gone away. The write must be safe to repeat. The result "interrupted" is the first such error, or
+// nil. The result err is the error of the last attempt.
+func retryWrite(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for {
-		if err = write(ctx); !errors.Is(err, rpctypes.ErrStopped) {
+		if err = write(ctx); !voterGone(err) {
 			return interrupted, err
 		}
 		if interrupted == nil {
 			interrupted = err
 		}
-		if backoff.Sleep(ctx, stoppedPause) != nil {
+		if backoff.Sleep(ctx, retryPause) != nil {
 			return interrupted, err
 		}
 	}
