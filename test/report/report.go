@@ -19,6 +19,8 @@ const (
 	excerptLines = 6
 	// raceHeader starts a report of the race detector.
 	raceHeader = "WARNING: DATA RACE\n"
+	// timeoutHeader starts the goroutine dump of a package that exceeded -timeout.
+	timeoutHeader = "panic: test timed out"
 )
 
 // event is one line of `go test -json`; see `go doc cmd/test2json`.
@@ -74,6 +76,9 @@ func (r *report) add(e event) {
 	switch e.Action {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
+	case "run":
+		// A test that hangs without any output must be reported too.
+		r.output[id] = nil
 	case "output":
 		if !strings.HasPrefix(e.Output, "=== ") {
 			r.output[id] = append(r.output[id], e.Output)
@@ -94,7 +99,9 @@ func (r *report) pass(id testID, seconds float64) {
 	// If an Example function has a data race, the testing package fails only the package, not the
 	// example, and the package's output lacks the race report. Mark the example as failed here, so
 	// that the report is shown.
-	if slices.Contains(r.output[id], raceHeader) {
+	// Likewise, the goroutine dump of a timeout belongs to whichever test printed last, even if that
+	// test has passed.
+	if slices.ContainsFunc(r.output[id], isCrash) {
 		r.fail(id)
 		return
 	}
@@ -108,6 +115,9 @@ func (r *report) pass(id testID, seconds float64) {
 		fmt.Fprintf(r.out, "     %6.1fs %s\n", seconds, id)
 	}
 }
+
+// isCrash reports whether a line of output starts a race report or the report of a timeout.
+func isCrash(line string) bool { return line == raceHeader || strings.HasPrefix(line, timeoutHeader) }
 
 func (r *report) fail(id testID) {
 	if id.name == "" {

@@ -34,6 +34,16 @@ func TestRun(t *testing.T) {
 			wantErr: "tests failed", wantOut: "failed: internal/x TestB\n    panic: test timed out",
 		},
 		{
+			name:    "timeout names a silent test",
+			events:  []event{pass, {Action: "run", Package: pkg, Test: "TestB"}, {Action: "fail", Package: pkg}},
+			wantErr: "tests failed", wantOut: "failed: internal/x TestB",
+		},
+		{
+			name:    "timeout after a parallel test has passed prints the dump",
+			events:  []event{output("TestA", "panic: test timed out after 20m0s"), pass, {Action: "fail", Package: pkg}},
+			wantErr: "tests failed", wantOut: "panic: test timed out after 20m0s",
+		},
+		{
 			name: "a race in an example prints the race",
 			events: []event{
 				pass, output("ExampleB", "WARNING: DATA RACE"), output("ExampleB", "Read at 0x1"),

@@ -35,9 +35,10 @@ type Etcd struct {
 
 	mu sync.Mutex
 	// at is the current client address, or "" while etcd is stopped.
-	at    string
-	cut   map[string]bool
-	conns map[string][]*conn // by dialed name
+	at string
+	// The maps are keyed by the dialed name.
+	cut, frozen map[string]bool
+	conns       map[string][]*conn
 }
 
 // Start starts an etcd that stops when the test ends, and returns a client for it.
@@ -60,7 +61,7 @@ func StartEtcd(t testing.TB) (*Etcd, *clientv3.Client) {
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = anyPort, anyPort
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = anyPort, anyPort
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
-	e := &Etcd{t: t, cfg: *cfg, cut: map[string]bool{}, conns: map[string][]*conn{}}
+	e := &Etcd{t: t, cfg: *cfg, cut: map[string]bool{}, frozen: map[string]bool{}, conns: map[string][]*conn{}}
 	e.Start()
 	t.Cleanup(e.Stop)
 	cli := e.Client("etcd")
@@ -139,11 +140,12 @@ func (e *Etcd) Cut(name string) {
 	e.hangUp(name)
 }
 
-// Heal undoes Cut.
+// Heal undoes Cut. New connections work even if the endpoint was frozen before it was cut.
 func (e *Etcd) Heal(name string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.cut, name)
+	delete(e.frozen, name)
 }
 
 // hangUp closes the connections to an endpoint. The caller must hold mu.
@@ -155,17 +157,23 @@ func (e *Etcd) hangUp(name string) {
 }
 
 // Freeze keeps the connections to an endpoint open but stops all traffic, as when a host loses
-// power.
-func (e *Etcd) Freeze(name string) { e.each(name, (*conn).freeze) }
+// power. It also applies to later connections, because a client connects in the background and may
+// not have reached the endpoint yet.
+func (e *Etcd) Freeze(name string) { e.setFrozen(name, true) }
 
 // Thaw undoes Freeze and releases the blocked traffic.
-func (e *Etcd) Thaw(name string) { e.each(name, (*conn).thaw) }
+func (e *Etcd) Thaw(name string) { e.setFrozen(name, false) }
 
-func (e *Etcd) each(name string, do func(*conn)) {
+func (e *Etcd) setFrozen(name string, frozen bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	e.frozen[name] = frozen
 	for _, c := range e.conns[name] {
-		do(c)
+		if frozen {
+			c.freeze()
+		} else {
+			c.thaw()
+		}
 	}
 }
 
@@ -194,6 +202,9 @@ func (e *Etcd) dial(ctx context.Context, address string) (net.Conn, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.conns[name] = append(e.conns[name], mine)
+	if e.frozen[name] {
+		mine.freeze()
+	}
 	if e.cut[name] || e.at != at { // changed during the dial
 		e.hangUp(name)
 	}
