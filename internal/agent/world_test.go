@@ -609,16 +609,19 @@ func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (vol
 	a := &fakeAttachment{
 		MemDevice: w.contentOf(v), volumes: f, id: req.VolumeID, epoch: v.GetEpoch(), ready: make(chan struct{}), done: make(chan struct{}), stopped: make(chan struct{}),
 	}
-	w.mu.Lock()
-	old := w.primaries[a.id]
-	w.primaries[a.id] = a
-	w.mu.Unlock()
-	if old != nil {
-		old.end(device.ErrDeposed)
-	}
 	var loop context.Context
 	loop, a.cancel = context.WithCancel(context.Background())
 	go a.serve(loop)
+	// Two servers can get here in either order. As with real replicas, the higher epoch wins.
+	w.mu.Lock()
+	deposed := a
+	if old := w.primaries[a.id]; old == nil || old.epoch < a.epoch {
+		deposed, w.primaries[a.id] = old, a
+	}
+	w.mu.Unlock()
+	if deposed != nil {
+		deposed.end(device.ErrDeposed)
+	}
 	return a, nil
 }
 
