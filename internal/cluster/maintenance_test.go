@@ -138,8 +138,10 @@ func TestQuietCatalogRecovers(t *testing.T) {
 	w.quota = 4 * mib
 	s := w.first()
 	ctx, cli := t.Context(), s.member.Client()
-	for i := range 8 {
-		if _, err := cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(500_000).GetUserData())); err != nil {
+	// The values are small because each commit copies the pages that it changes. With large values
+	// and frequent commits, the file reaches etcd's hard limit before the catalog is marked as full.
+	for i := range 200 {
+		if _, err := cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(20_000).GetUserData())); err != nil {
 			t.Fatal(err)
 		}
 	}
