@@ -28,7 +28,7 @@ TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzi
 # Dependencies of the race detector and of the guest images for the larger test tiers.
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
 	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
-	tpm2=tpm2-tools efibootmgr=efibootmgr
+	tpm2=tpm2-tools efibootmgr=efibootmgr ganesha.nfsd=nfs-ganesha-vfs
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph=ceph-common rbd=ceph-common nbdkit=nbdkit
 
 # The compiler and the linters use less CPU time with a larger heap. Tests keep Go's defaults.

@@ -36,6 +36,7 @@ cat >"$root/DEBIAN/control" <<-CONTROL
 	Priority: optional
 	Depends: iproute2
 	Recommends: qemu-system-x86, qemu-utils, runc, e2fsprogs, xfsprogs
+	Suggests: nfs-ganesha-vfs
 	Suggests: grub-common, ovmf, smartmontools, swtpm
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 	Description: makes a set of Linux servers one machine

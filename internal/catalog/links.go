@@ -26,6 +26,7 @@ func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
 func toSecret(name string) string                { return "secret/" + name }
+func toShare(name string) string { return "share/" + name }
 func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
 func toMAC(mac string) string                    { return "mac/" + mac }
@@ -131,7 +132,7 @@ func machineLinks(m *argonv1.Machine) []string {
 	if id := m.GetInstanceOf().GetAppId(); id != "" {
 		links = append(links, toApp(id), toBoundServer(m.GetInstanceOf().GetServerId()))
 	}
-	links = append(links, usedSecrets(m.GetSpec())...)
+	links = slices.Concat(links, usedSecrets(m.GetSpec()), usedShares(m.GetSpec()))
 	if id := m.GetAssignment().GetMove().GetFromServerId(); id != "" {
 		links = append(links, toOrigin(id))
 	}
@@ -182,10 +183,20 @@ func appLinks(g *argonv1.App) []string {
 	if g.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}
-	return append(links, usedSecrets(g.GetSpec().GetTemplate())...)
+	return slices.Concat(links, usedSecrets(g.GetSpec().GetTemplate()), usedShares(g.GetSpec().GetTemplate()))
 }
 
 func secretLinks(s *argonv1.Secret) []string { return []string{toName(s.GetMeta().GetName())} }
+
+// usedShares returns one index key for each distinct share that a workload has access to.
+func usedShares(s *argonv1.MachineSpec) (links []string) {
+	for _, use := range s.GetShares() {
+		if link := toShare(use.GetName()); !slices.Contains(links, link) {
+			links = append(links, link)
+		}
+	}
+	return links
+}
 
 // usedSecrets returns one index key for each distinct secret that a machine or app instance uses.
 func usedSecrets(s *argonv1.MachineSpec) (links []string) {
@@ -336,6 +347,14 @@ func (st *State) FloatingIPsIn(networkID string) iter.Seq[*argonv1.FloatingIP] {
 func (st *State) MachinesAt(port uint32) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toPort(port))
 }
+
+// MachinesSharing yields the machines and app instances that have access to the named share.
+func (st *State) MachinesSharing(name string) iter.Seq[*argonv1.Machine] {
+	return st.Machines.Linked(toShare(name))
+}
+
+// AppsSharing yields the apps that mount the named share.
+func (st *State) AppsSharing(name string) iter.Seq[*argonv1.App] { return st.Apps.Linked(toShare(name)) }
 
 // MachinesPublished yields the machines that have published ports.
 func (st *State) MachinesPublished() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(published) }

@@ -239,7 +239,7 @@ func (c serverScope) extent(r Ref, record proto.Message) extent {
 func briefMachine(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
-		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks()},
+		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks(), Shares: m.GetSpec().GetShares()},
 		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
 		InstanceOf: m.GetInstanceOf(),
 		Kind:       m.GetKind(),

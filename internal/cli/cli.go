@@ -43,6 +43,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/snapshot"
 	"github.com/argon-cluster/argon/internal/cli/support"
 	"github.com/argon-cluster/argon/internal/cli/volume"
+	"github.com/argon-cluster/argon/internal/cli/share"
 )
 
 // Main runs one command and returns the process's exit code: 0 on success, 1 on failure, and 2 for
@@ -95,7 +96,7 @@ several), or to any server with --server and a client certificate.`,
 	flags.StringVar(&sess.Socket, "socket", "", "path of the local server's admin socket; needed only if the server was started with --run-dir")
 	flags.StringVar(&sess.Server, "server", "", "connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
 	flags.StringVar(&sess.Certs, "certs", "", "`DIR` that holds the client certificate and server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
-	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
+	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewGetCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
 	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), events.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),

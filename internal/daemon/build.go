@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"sync"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -56,6 +57,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 	"github.com/argon-cluster/argon/internal/volume/wire"
+	"github.com/argon-cluster/argon/internal/share/fileserver"
+	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
 
 // groupSnapshotTimeout is how long a volume may pause while it waits for the other volumes of a
@@ -175,12 +178,12 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Identity:    shutdown.Run{DaemonID: s.member.Lease.RunID, StartID: s.startID},
 		Volumes:     volumes,
 		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
-		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served)),
+		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served), func() []*argonv1.ShareUsage { return m.apps.ShareUsage() }),
 		Images:      imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
 		Ports:       m.guestPorts,
 		Networks:    m.networks,
 		Dirs:        s.paths.guestDirs(),
-		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve},
+		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve, State: m.view.State},
 		Hypervisors: hypervisor.NewRegistry(s.Hypervisor, containerDriver),
 		Transport:   m.transport,
 		Passed:      s.metrics.Passed, StartLimit: s.StartLimit,
@@ -248,6 +251,7 @@ func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter
 
 // newReporter constructs the component that keeps this server's record up to date.
 func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
+	hasNFSClient := sync.OnceValue(nfsmount.Available) // each check may run modprobe
 	return &serverstatus.Reporter{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
 		Observe: func() (*argonv1.Server, error) {
@@ -270,6 +274,8 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
 			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.CheckSupported() == nil)
 			record.SetCapability(observed, record.CapTPM, tpm.Available())
+			record.SetCapability(observed, record.CapNFSServer, fileserver.Available())
+			record.SetCapability(observed, record.CapNFSClient, hasNFSClient())
 			return observed, errors.Join(err, busyErr)
 		},
 		PortsChanged: m.closed.Changed(), SpaceChanged: s.ballast.Changed(), Log: s.Log,

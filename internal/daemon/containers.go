@@ -10,6 +10,8 @@ import (
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
 
 // This file constructs the components that run app instances.
@@ -43,6 +45,10 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 		},
 		Serve: func(ctx context.Context, guestID string) (containerdriver.Service, error) {
 			return m.apps.ServeInstance(ctx, s.paths.machine(guestID), machine.MachineOf(guestID))
+		},
+		Shares: func(guestID string) ([]share.Mount, error) {
+			st := m.view.State()
+			return shares.Mounts(st, st.Machines.Get(machine.MachineOf(guestID)))
 		},
 		Secrets: func(ctx context.Context, guestID string, to *container.Spec) error {
 			resolved, err := m.secrets.Resolve(ctx, m.view.State().Machines.Get(machine.MachineOf(guestID)))

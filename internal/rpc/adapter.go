@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/serverops"
 	"github.com/argon-cluster/argon/internal/control/ops/supportops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 )
 
 // This file adapts API operations to Connect RPC handlers. An operation is a method of a service in
@@ -94,6 +95,11 @@ func (a *API) floatingIPs() (networkops.FloatingIPs, error) {
 func (a *API) apps() (appops.Apps, error) {
 	p, err := a.parts()
 	return appops.Apps{Parts: p}, err
+}
+
+func (a *API) shares() (shareops.Shares, error) {
+	apps, err := a.apps()
+	return shareops.Shares{Parts: apps.Parts}, err
 }
 
 func (a *API) catalogFeed() (clusterops.Catalog, error) {

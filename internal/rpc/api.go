@@ -71,6 +71,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(floatingIPHandler{a}, options...))
 	mux.Handle(argonv1connect.NewFirewallServiceHandler(firewallHandler{a}, options...))
 	mux.Handle(argonv1connect.NewAppServiceHandler(appHandler{a}, options...))
+	mux.Handle(argonv1connect.NewShareServiceHandler(shareHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{a}, options...))
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{a}, options...))

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/serverops"
 	"github.com/argon-cluster/argon/internal/control/ops/supportops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 )
 
 // This file maps each RPC to its operation.
@@ -619,4 +620,27 @@ func (h volumeHandler) ExportVolume(ctx context.Context, req *connect.Request[ar
 
 func (h volumeHandler) ImportVolume(ctx context.Context, stream *connect.BidiStream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]) error {
 	return bidiStream(ctx, stream, h.api.volumes, volumeops.Volumes.ImportVolume)
+}
+
+// shareHandler implements argonv1connect.ShareServiceHandler.
+type shareHandler struct{ api *API }
+
+func (h shareHandler) CreateShare(ctx context.Context, req *connect.Request[argonv1.CreateShareRequest]) (*connect.Response[argonv1.CreateShareResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.CreateShare)
+}
+
+func (h shareHandler) ListShares(ctx context.Context, req *connect.Request[argonv1.ListSharesRequest]) (*connect.Response[argonv1.ListSharesResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.ListShares)
+}
+
+func (h shareHandler) GetShare(ctx context.Context, req *connect.Request[argonv1.GetShareRequest]) (*connect.Response[argonv1.GetShareResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.GetShare)
+}
+
+func (h shareHandler) SetShare(ctx context.Context, req *connect.Request[argonv1.SetShareRequest]) (*connect.Response[argonv1.SetShareResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.SetShare)
+}
+
+func (h shareHandler) RemoveShare(ctx context.Context, req *connect.Request[argonv1.RemoveShareRequest]) (*connect.Response[argonv1.RemoveShareResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.RemoveShare)
 }

@@ -1404,7 +1404,9 @@ type MachineSpec struct {
 	MaxMemoryBytes uint64 `protobuf:"varint,21,opt,name=max_memory_bytes,json=maxMemoryBytes,proto3" json:"max_memory_bytes,omitempty"`
 	// The HTTP or TFTP URL for network boot. It applies in networks in which Argon assigns the IP
 	// addresses.
-	BootUrl       string `protobuf:"bytes,22,opt,name=boot_url,json=bootUrl,proto3" json:"boot_url,omitempty"`
+	BootUrl string `protobuf:"bytes,22,opt,name=boot_url,json=bootUrl,proto3" json:"boot_url,omitempty"`
+	// The shares that the workload may use. It must have a NIC in the network of each.
+	Shares        []*ShareMount `protobuf:"bytes,23,rep,name=shares,proto3" json:"shares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1593,6 +1595,197 @@ func (x *MachineSpec) GetBootUrl() string {
 	return ""
 }
 
+func (x *MachineSpec) GetShares() []*ShareMount {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+// ShareMount grants a workload access to a share, and mounts the share.
+type ShareMount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The share's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The absolute mount path. A machine mounts the share through cloud-init, so its path can be set
+	// only at creation. For a machine, an empty path grants access without mounting the share.
+	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	ReadOnly      bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareMount) Reset() {
+	*x = ShareMount{}
+	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareMount) ProtoMessage() {}
+
+func (x *ShareMount) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareMount.ProtoReflect.Descriptor instead.
+func (*ShareMount) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ShareMount) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ShareMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ShareMount) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+// ShareExport holds the access settings of a share. Changing them does not restart the file server.
+type ShareExport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Treat the root user of every client as user 65534 (nobody).
+	RootSquash bool `protobuf:"varint,1,opt,name=root_squash,json=rootSquash,proto3" json:"root_squash,omitempty"`
+	// Refuse writes from all clients.
+	ReadOnly bool `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// The hosts that may mount the share, in addition to the workloads that list it in
+	// MachineSpec.shares. At most 100 entries.
+	Allow         []*ShareGrant `protobuf:"bytes,3,rep,name=allow,proto3" json:"allow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareExport) Reset() {
+	*x = ShareExport{}
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareExport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareExport) ProtoMessage() {}
+
+func (x *ShareExport) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareExport.ProtoReflect.Descriptor instead.
+func (*ShareExport) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ShareExport) GetRootSquash() bool {
+	if x != nil {
+		return x.RootSquash
+	}
+	return false
+}
+
+func (x *ShareExport) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *ShareExport) GetAllow() []*ShareGrant {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
+// ShareGrant gives a range of IP addresses access to a share. If several grants match a client, the
+// one with the longest prefix applies.
+type ShareGrant struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A CIDR such as "192.0.2.0/24", or a single IP address.
+	Cidr          string `protobuf:"bytes,1,opt,name=cidr,proto3" json:"cidr,omitempty"`
+	ReadOnly      bool   `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareGrant) Reset() {
+	*x = ShareGrant{}
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareGrant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareGrant) ProtoMessage() {}
+
+func (x *ShareGrant) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareGrant.ProtoReflect.Descriptor instead.
+func (*ShareGrant) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ShareGrant) GetCidr() string {
+	if x != nil {
+		return x.Cidr
+	}
+	return ""
+}
+
+func (x *ShareGrant) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
 // Model is a guest's virtual hardware. Unset fields take their values from the profile.
 type Model struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1616,7 +1809,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +1821,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +1834,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Model) GetProfile() string {
@@ -1766,14 +1959,16 @@ type Container struct {
 	MessagingGroup string `protobuf:"bytes,13,opt,name=messaging_group,json=messagingGroup,proto3" json:"messaging_group,omitempty"`
 	// The container is a bus, which stores the messages of all apps. It runs Argon's own executable and
 	// has no image. To create one, give the size of its volume and leave the other fields unset.
-	Bus           bool `protobuf:"varint,14,opt,name=bus,proto3" json:"bus,omitempty"`
+	Bus bool `protobuf:"varint,14,opt,name=bus,proto3" json:"bus,omitempty"`
+	// If set, the container is the file server of a share. Only ShareService can set this field.
+	Export        *ShareExport `protobuf:"bytes,15,opt,name=export,proto3" json:"export,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1785,7 +1980,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1798,7 +1993,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Container) GetImageId() string {
@@ -1913,6 +2108,13 @@ func (x *Container) GetBus() bool {
 	return false
 }
 
+func (x *Container) GetExport() *ShareExport {
+	if x != nil {
+		return x.Export
+	}
+	return nil
+}
+
 // SecretRef exposes a secret to an instance, in an environment variable or in a file that only the
 // instance's user can read.
 type SecretRef struct {
@@ -1931,7 +2133,7 @@ type SecretRef struct {
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1943,7 +2145,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1956,7 +2158,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SecretRef) GetName() string {
@@ -1999,7 +2201,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2011,7 +2213,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2024,7 +2226,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Mount) GetPath() string {
@@ -2064,7 +2266,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2278,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2291,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HealthCheck) GetHttpPath() string {
@@ -2139,7 +2341,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2353,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2366,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Limits) GetCpuPercent() uint32 {
@@ -2214,7 +2416,7 @@ type PublishedPort struct {
 
 func (x *PublishedPort) Reset() {
 	*x = PublishedPort{}
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2428,7 @@ func (x *PublishedPort) String() string {
 func (*PublishedPort) ProtoMessage() {}
 
 func (x *PublishedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2441,7 @@ func (x *PublishedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishedPort.ProtoReflect.Descriptor instead.
 func (*PublishedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PublishedPort) GetClusterPort() uint32 {
@@ -2282,7 +2484,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2496,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2509,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *NetworkInterface) GetMac() string {
@@ -2354,7 +2556,7 @@ type CloudInit struct {
 
 func (x *CloudInit) Reset() {
 	*x = CloudInit{}
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2568,7 @@ func (x *CloudInit) String() string {
 func (*CloudInit) ProtoMessage() {}
 
 func (x *CloudInit) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2581,7 @@ func (x *CloudInit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloudInit.ProtoReflect.Descriptor instead.
 func (*CloudInit) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CloudInit) GetRevision() uint32 {
@@ -2456,7 +2658,7 @@ type MachineRun struct {
 
 func (x *MachineRun) Reset() {
 	*x = MachineRun{}
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2468,7 +2670,7 @@ func (x *MachineRun) String() string {
 func (*MachineRun) ProtoMessage() {}
 
 func (x *MachineRun) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2481,7 +2683,7 @@ func (x *MachineRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineRun.ProtoReflect.Descriptor instead.
 func (*MachineRun) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MachineRun) GetDesired() DesiredState {
@@ -2551,7 +2753,7 @@ type Resume struct {
 
 func (x *Resume) Reset() {
 	*x = Resume{}
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2765,7 @@ func (x *Resume) String() string {
 func (*Resume) ProtoMessage() {}
 
 func (x *Resume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2778,7 @@ func (x *Resume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resume.ProtoReflect.Descriptor instead.
 func (*Resume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Resume) GetCheckpointId() string {
@@ -2646,7 +2848,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2658,7 +2860,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2671,7 +2873,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Assignment) GetServerId() string {
@@ -2787,7 +2989,7 @@ type Hardware struct {
 
 func (x *Hardware) Reset() {
 	*x = Hardware{}
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2799,7 +3001,7 @@ func (x *Hardware) String() string {
 func (*Hardware) ProtoMessage() {}
 
 func (x *Hardware) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2812,7 +3014,7 @@ func (x *Hardware) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hardware.ProtoReflect.Descriptor instead.
 func (*Hardware) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Hardware) GetCpus() uint32 {
@@ -2925,7 +3127,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3139,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3152,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Device) GetId() string {
@@ -2986,7 +3188,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3200,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3213,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Move) GetFromServerId() string {
@@ -3073,7 +3275,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3287,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3300,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Migration) GetId() string {
@@ -3175,7 +3377,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3187,7 +3389,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3200,7 +3402,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MigrationProgress) GetTransferredBytes() uint64 {
@@ -3274,7 +3476,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3286,7 +3488,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3299,7 +3501,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MigrationReport) GetId() string {
@@ -3422,7 +3624,7 @@ type MachineStatus struct {
 
 func (x *MachineStatus) Reset() {
 	*x = MachineStatus{}
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3434,7 +3636,7 @@ func (x *MachineStatus) String() string {
 func (*MachineStatus) ProtoMessage() {}
 
 func (x *MachineStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3447,7 +3649,7 @@ func (x *MachineStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineStatus.ProtoReflect.Descriptor instead.
 func (*MachineStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MachineStatus) GetState() MachineState {
@@ -3561,7 +3763,7 @@ type ReportedState struct {
 
 func (x *ReportedState) Reset() {
 	*x = ReportedState{}
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3573,7 +3775,7 @@ func (x *ReportedState) String() string {
 func (*ReportedState) ProtoMessage() {}
 
 func (x *ReportedState) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3586,7 +3788,7 @@ func (x *ReportedState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportedState.ProtoReflect.Descriptor instead.
 func (*ReportedState) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReportedState) GetState() MachineState {
@@ -3623,7 +3825,7 @@ type DiskSize struct {
 
 func (x *DiskSize) Reset() {
 	*x = DiskSize{}
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3635,7 +3837,7 @@ func (x *DiskSize) String() string {
 func (*DiskSize) ProtoMessage() {}
 
 func (x *DiskSize) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,7 +3850,7 @@ func (x *DiskSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskSize.ProtoReflect.Descriptor instead.
 func (*DiskSize) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DiskSize) GetVolumeId() string {
@@ -3684,7 +3886,7 @@ type GuestInfo struct {
 
 func (x *GuestInfo) Reset() {
 	*x = GuestInfo{}
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +3898,7 @@ func (x *GuestInfo) String() string {
 func (*GuestInfo) ProtoMessage() {}
 
 func (x *GuestInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +3911,7 @@ func (x *GuestInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestInfo.ProtoReflect.Descriptor instead.
 func (*GuestInfo) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GuestInfo) GetHostname() string {
@@ -3768,7 +3970,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe6\a\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x94\b\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -3795,7 +3997,22 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelR\x05model\x12\x19\n" +
 	"\bmax_cpus\x18\x14 \x01(\rR\amaxCpus\x12(\n" +
 	"\x10max_memory_bytes\x18\x15 \x01(\x04R\x0emaxMemoryBytes\x12\x19\n" +
-	"\bboot_url\x18\x16 \x01(\tR\abootUrl\"\x87\x04\n" +
+	"\bboot_url\x18\x16 \x01(\tR\abootUrl\x12,\n" +
+	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountR\x06shares\"Q\n" +
+	"\n" +
+	"ShareMount\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\"w\n" +
+	"\vShareExport\x12\x1f\n" +
+	"\vroot_squash\x18\x01 \x01(\bR\n" +
+	"rootSquash\x12\x1b\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12*\n" +
+	"\x05allow\x18\x03 \x03(\v2\x14.argon.v1.ShareGrantR\x05allow\"=\n" +
+	"\n" +
+	"ShareGrant\x12\x12\n" +
+	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x1b\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\x87\x04\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
@@ -3810,7 +4027,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
 	"secureBoot\x121\n" +
-	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\xa0\x04\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\xcf\x04\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -3829,7 +4046,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"pids_limit\x18) \x01(\rR\tpidsLimit\x12'\n" +
 	"\x0fmessaging_group\x18\r \x01(\tR\x0emessagingGroup\x12\x10\n" +
-	"\x03bus\x18\x0e \x01(\bR\x03bus\"i\n" +
+	"\x03bus\x18\x0e \x01(\bR\x03bus\x12-\n" +
+	"\x06export\x18\x0f \x01(\v2\x15.argon.v1.ShareExportR\x06export\"i\n" +
 	"\tSecretRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bvariable\x18\x02 \x01(\tR\bvariable\x12\x12\n" +
@@ -4108,7 +4326,7 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
 	(VideoModel)(0),               // 1: argon.v1.VideoModel
@@ -4133,110 +4351,116 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(*InstanceOf)(nil),            // 20: argon.v1.InstanceOf
 	(*TaskResult)(nil),            // 21: argon.v1.TaskResult
 	(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
-	(*Model)(nil),                 // 23: argon.v1.Model
-	(*Container)(nil),             // 24: argon.v1.Container
-	(*SecretRef)(nil),             // 25: argon.v1.SecretRef
-	(*Mount)(nil),                 // 26: argon.v1.Mount
-	(*HealthCheck)(nil),           // 27: argon.v1.HealthCheck
-	(*Limits)(nil),                // 28: argon.v1.Limits
-	(*PublishedPort)(nil),         // 29: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 30: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 31: argon.v1.CloudInit
-	(*MachineRun)(nil),            // 32: argon.v1.MachineRun
-	(*Resume)(nil),                // 33: argon.v1.Resume
-	(*Assignment)(nil),            // 34: argon.v1.Assignment
-	(*Hardware)(nil),              // 35: argon.v1.Hardware
-	(*Device)(nil),                // 36: argon.v1.Device
-	(*Move)(nil),                  // 37: argon.v1.Move
-	(*Migration)(nil),             // 38: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 39: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 40: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 41: argon.v1.MachineStatus
-	(*ReportedState)(nil),         // 42: argon.v1.ReportedState
-	(*DiskSize)(nil),              // 43: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 44: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 45: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 46: google.protobuf.Timestamp
-	(Acceleration)(0),             // 47: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 48: google.protobuf.Duration
-	(CpuLevel)(0),                 // 49: argon.v1.CpuLevel
+	(*ShareMount)(nil),            // 23: argon.v1.ShareMount
+	(*ShareExport)(nil),           // 24: argon.v1.ShareExport
+	(*ShareGrant)(nil),            // 25: argon.v1.ShareGrant
+	(*Model)(nil),                 // 26: argon.v1.Model
+	(*Container)(nil),             // 27: argon.v1.Container
+	(*SecretRef)(nil),             // 28: argon.v1.SecretRef
+	(*Mount)(nil),                 // 29: argon.v1.Mount
+	(*HealthCheck)(nil),           // 30: argon.v1.HealthCheck
+	(*Limits)(nil),                // 31: argon.v1.Limits
+	(*PublishedPort)(nil),         // 32: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 33: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 34: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 35: argon.v1.MachineRun
+	(*Resume)(nil),                // 36: argon.v1.Resume
+	(*Assignment)(nil),            // 37: argon.v1.Assignment
+	(*Hardware)(nil),              // 38: argon.v1.Hardware
+	(*Device)(nil),                // 39: argon.v1.Device
+	(*Move)(nil),                  // 40: argon.v1.Move
+	(*Migration)(nil),             // 41: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 42: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 43: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 44: argon.v1.MachineStatus
+	(*ReportedState)(nil),         // 45: argon.v1.ReportedState
+	(*DiskSize)(nil),              // 46: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 47: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 48: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 49: google.protobuf.Timestamp
+	(Acceleration)(0),             // 50: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 51: google.protobuf.Duration
+	(CpuLevel)(0),                 // 52: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	45, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	48, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	22, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	32, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	34, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	41, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	35, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	37, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	44, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
 	20, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
 	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
 	21, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	46, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	30, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	29, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	47, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	49, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	33, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	32, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	50, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
 	14, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	28, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	31, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	31, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	34, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
 	15, // 15: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	48, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	48, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	24, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	51, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	51, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	27, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
 	13, // 19: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
 	12, // 20: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	23, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	6,  // 22: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	7,  // 23: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	8,  // 24: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	9,  // 25: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	10, // 26: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	11, // 27: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	1,  // 28: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	2,  // 29: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	3,  // 30: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	4,  // 31: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	5,  // 32: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	26, // 33: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	27, // 34: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	25, // 35: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	48, // 36: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	16, // 37: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	33, // 38: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	11, // 39: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	37, // 40: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	38, // 41: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	40, // 42: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	35, // 43: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	46, // 44: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	36, // 45: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	36, // 46: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	49, // 47: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	11, // 48: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	46, // 49: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	17, // 50: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	46, // 51: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	46, // 52: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	39, // 53: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	48, // 54: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	46, // 55: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	46, // 56: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	39, // 57: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	48, // 58: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	46, // 59: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	46, // 60: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	46, // 61: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	18, // 62: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	46, // 63: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	47, // 64: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	44, // 65: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	43, // 66: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	42, // 67: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
-	18, // 68: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	46, // 69: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	70, // [70:70] is the sub-list for method output_type
-	70, // [70:70] is the sub-list for method input_type
-	70, // [70:70] is the sub-list for extension type_name
-	70, // [70:70] is the sub-list for extension extendee
-	0,  // [0:70] is the sub-list for field type_name
+	26, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	23, // 22: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
+	25, // 23: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	6,  // 24: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	7,  // 25: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	8,  // 26: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	9,  // 27: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	10, // 28: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	11, // 29: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	1,  // 30: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	2,  // 31: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	3,  // 32: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	4,  // 33: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	5,  // 34: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	29, // 35: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	30, // 36: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	28, // 37: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	24, // 38: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	51, // 39: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	16, // 40: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	36, // 41: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	11, // 42: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	40, // 43: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	41, // 44: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	43, // 45: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	38, // 46: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	49, // 47: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	39, // 48: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	39, // 49: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	52, // 50: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	11, // 51: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	49, // 52: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	17, // 53: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	49, // 54: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	49, // 55: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	42, // 56: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	51, // 57: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	49, // 58: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	49, // 59: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	42, // 60: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	51, // 61: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	49, // 62: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	49, // 63: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	49, // 64: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	18, // 65: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	49, // 66: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	50, // 67: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	47, // 68: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	46, // 69: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	45, // 70: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
+	18, // 71: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	49, // 72: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	73, // [73:73] is the sub-list for method output_type
+	73, // [73:73] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -4252,7 +4476,7 @@ func file_argon_v1_machine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
 			NumEnums:      19,
-			NumMessages:   26,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

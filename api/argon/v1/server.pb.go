@@ -38,6 +38,10 @@ const (
 	Capability_CAPABILITY_CONTAINERS Capability = 3
 	// The server can give a virtual machine a TPM.
 	Capability_CAPABILITY_TPM Capability = 4
+	// The server has NFS-Ganesha, and can run the file server of a share.
+	Capability_CAPABILITY_NFS_SERVER Capability = 5
+	// The server's kernel has an NFS client, so app instances on the server can mount shares.
+	Capability_CAPABILITY_NFS_CLIENT Capability = 6
 )
 
 // Enum value maps for Capability.
@@ -48,6 +52,8 @@ var (
 		2: "CAPABILITY_VLANS",
 		3: "CAPABILITY_CONTAINERS",
 		4: "CAPABILITY_TPM",
+		5: "CAPABILITY_NFS_SERVER",
+		6: "CAPABILITY_NFS_CLIENT",
 	}
 	Capability_value = map[string]int32{
 		"CAPABILITY_UNSPECIFIED": 0,
@@ -55,6 +61,8 @@ var (
 		"CAPABILITY_VLANS":       2,
 		"CAPABILITY_CONTAINERS":  3,
 		"CAPABILITY_TPM":         4,
+		"CAPABILITY_NFS_SERVER":  5,
+		"CAPABILITY_NFS_CLIENT":  6,
 	}
 )
 
@@ -1350,8 +1358,10 @@ type Usage struct {
 	// report it.
 	LinkBytesPerSecond uint64       `protobuf:"varint,9,opt,name=link_bytes_per_second,json=linkBytesPerSecond,proto3" json:"link_bytes_per_second,omitempty"`
 	Disks              []*DiskUsage `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The usage of the shares whose file servers run on the server, sorted by name.
+	Shares        []*ShareUsage `protobuf:"bytes,11,rep,name=shares,proto3" json:"shares,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Usage) Reset() {
@@ -1454,6 +1464,84 @@ func (x *Usage) GetDisks() []*DiskUsage {
 	return nil
 }
 
+func (x *Usage) GetShares() []*ShareUsage {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+// ShareUsage is the measured usage of a share's file system.
+type ShareUsage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The share's name.
+	Name       string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	UsedBytes  uint64 `protobuf:"varint,2,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	TotalBytes uint64 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	// The number of inodes in use.
+	Files         uint64 `protobuf:"varint,4,opt,name=files,proto3" json:"files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareUsage) Reset() {
+	*x = ShareUsage{}
+	mi := &file_argon_v1_server_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareUsage) ProtoMessage() {}
+
+func (x *ShareUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareUsage.ProtoReflect.Descriptor instead.
+func (*ShareUsage) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ShareUsage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ShareUsage) GetUsedBytes() uint64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *ShareUsage) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *ShareUsage) GetFiles() uint64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
 // WorkloadUsage is a machine's measured resource usage.
 type WorkloadUsage struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1472,7 +1560,7 @@ type WorkloadUsage struct {
 
 func (x *WorkloadUsage) Reset() {
 	*x = WorkloadUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[10]
+	mi := &file_argon_v1_server_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1572,7 @@ func (x *WorkloadUsage) String() string {
 func (*WorkloadUsage) ProtoMessage() {}
 
 func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[10]
+	mi := &file_argon_v1_server_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1585,7 @@ func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadUsage.ProtoReflect.Descriptor instead.
 func (*WorkloadUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WorkloadUsage) GetMachineId() string {
@@ -1638,7 +1726,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x06run_id\x18\x02 \x01(\tR\x05runId\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x03R\brevision\"\xad\x03\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevision\"\xdb\x03\n" +
 	"\x05Usage\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x126\n" +
 	"\bmeasured\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bmeasured\x122\n" +
@@ -1652,7 +1740,16 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\tworkloads\x18\b \x03(\v2\x17.argon.v1.WorkloadUsageR\tworkloads\x121\n" +
 	"\x15link_bytes_per_second\x18\t \x01(\x04R\x12linkBytesPerSecond\x12)\n" +
 	"\x05disks\x18\n" +
-	" \x03(\v2\x13.argon.v1.DiskUsageR\x05disks\"\xe4\x01\n" +
+	" \x03(\v2\x13.argon.v1.DiskUsageR\x05disks\x12,\n" +
+	"\x06shares\x18\v \x03(\v2\x14.argon.v1.ShareUsageR\x06shares\"v\n" +
+	"\n" +
+	"ShareUsage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x02 \x01(\x04R\tusedBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
+	"totalBytes\x12\x14\n" +
+	"\x05files\x18\x04 \x01(\x04R\x05files\"\xe4\x01\n" +
 	"\rWorkloadUsage\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1f\n" +
@@ -1660,14 +1757,16 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\x86\x01\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xbc\x01\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13CAPABILITY_NETWORKS\x10\x01\x12\x14\n" +
 	"\x10CAPABILITY_VLANS\x10\x02\x12\x19\n" +
 	"\x15CAPABILITY_CONTAINERS\x10\x03\x12\x12\n" +
-	"\x0eCAPABILITY_TPM\x10\x04*M\n" +
+	"\x0eCAPABILITY_TPM\x10\x04\x12\x19\n" +
+	"\x15CAPABILITY_NFS_SERVER\x10\x05\x12\x19\n" +
+	"\x15CAPABILITY_NFS_CLIENT\x10\x06*M\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +
@@ -1705,7 +1804,7 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_argon_v1_server_proto_goTypes = []any{
 	(Capability)(0),               // 0: argon.v1.Capability
 	(Role)(0),                     // 1: argon.v1.Role
@@ -1722,22 +1821,23 @@ var file_argon_v1_server_proto_goTypes = []any{
 	(*ServerStop)(nil),            // 12: argon.v1.ServerStop
 	(*Lease)(nil),                 // 13: argon.v1.Lease
 	(*Usage)(nil),                 // 14: argon.v1.Usage
-	(*WorkloadUsage)(nil),         // 15: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 16: argon.v1.Meta
-	(*Resources)(nil),             // 17: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 20: argon.v1.ReplicaUsage
+	(*ShareUsage)(nil),            // 15: argon.v1.ShareUsage
+	(*WorkloadUsage)(nil),         // 16: argon.v1.WorkloadUsage
+	(*Meta)(nil),                  // 17: argon.v1.Meta
+	(*Resources)(nil),             // 18: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 21: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	16, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	17, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
 	2,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	17, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	17, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	18, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	18, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
 	4,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
 	11, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
 	12, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
-	18, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	19, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
 	8,  // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
 	10, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
 	7,  // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
@@ -1745,19 +1845,20 @@ var file_argon_v1_server_proto_depIdxs = []int32{
 	3,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
 	1,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
 	0,  // 14: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
-	18, // 15: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	18, // 16: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	18, // 17: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	19, // 18: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	18, // 19: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	20, // 20: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	15, // 21: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	19, // 15: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	19, // 16: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	19, // 17: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	20, // 18: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	19, // 19: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	21, // 20: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	16, // 21: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
 	9,  // 22: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	15, // 23: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -1773,7 +1874,7 @@ func file_argon_v1_server_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,5 +1,5 @@
 // Package app provides the cluster services to the app instances on this server: the services socket,
-// NATS messaging, and TLS certificates with their renewal.
+// NATS messaging, TLS certificates with their renewal, and the client lists of file servers.
 //
 // The protocols and the container runtime belong to the packages under internal/app. Starting and
 // stopping instances belongs to the agent.

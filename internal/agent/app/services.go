@@ -25,6 +25,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Options configures Services.
@@ -55,6 +56,7 @@ type Services struct {
 	keys                   *secret.Keys
 	clusterServices        *services.Server
 	messages               *bus.Mesh
+	shareUsage shareUsage
 	hasConfinedCertificate func() bool
 	log                    *slog.Logger
 }
@@ -95,6 +97,11 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	}
 	if c.GetSpec().GetContainer().GetBus() {
 		if err := s.addBusServices(&service, sockets); err != nil {
+			return containerdriver.Service{}, err
+		}
+	}
+	if record.IsFileServer(c.GetSpec()) {
+		if err := s.addFileServerServices(&service, sockets, c); err != nil {
 			return containerdriver.Service{}, err
 		}
 	}

@@ -11,12 +11,16 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 	"github.com/argon-cluster/argon/internal/image/seed"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
 
 // Seeds builds cloud-init seed images. It implements agent/machine.Seeds.
 type Seeds struct {
 	// Secrets resolves the secrets of a machine's container.
 	Secrets func(context.Context, *argonv1.Machine) (secrets.Resolved, error)
+	// State returns this server's view of the catalog, which has the addresses of shares.
+	State func() *catalog.State
 }
 
 // Write implements agent/machine.Seeds.
@@ -31,7 +35,15 @@ func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 			return "", err
 		}
 	}
-	files, err := seed.Files(m)
+	mounts, err := shares.Mounts(s.State(), m)
+	if err != nil {
+		return "", err
+	}
+	var fstab [][]string
+	for _, mount := range mounts {
+		fstab = append(fstab, mount.FstabFields())
+	}
+	files, err := seed.Files(m, fstab...)
 	if err != nil {
 		return "", err
 	}

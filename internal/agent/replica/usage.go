@@ -82,7 +82,7 @@ func (rc *Reconciler) updateFill(server *argonv1.Server, u *argonv1.Usage) (even
 // shouldReport reports whether new usage should be written to the catalog. A change of more than
 // 0.5% is reported immediately, and any other change within maxReportDelay.
 func shouldReport(known, now *argonv1.Usage) bool {
-	if known == nil || len(known.GetReplicas()) != len(now.GetReplicas()) {
+	if known == nil || len(known.GetReplicas()) != len(now.GetReplicas()) || !slices.EqualFunc(known.GetShares(), now.GetShares(), similarShareUsage) {
 		return true
 	}
 	// The clock may have been set back between the measurements.
@@ -109,6 +109,12 @@ func shouldReport(known, now *argonv1.Usage) bool {
 	}
 	return differsNotably(known.GetImagesBytes(), now.GetImagesBytes()) || differsNotably(known.GetFreeBytes(), now.GetFreeBytes()) ||
 		known.GetTotalBytes() != now.GetTotalBytes()
+}
+
+// similarShareUsage reports whether two measurements are of the same share and differ too little to
+// be reported at once.
+func similarShareUsage(a, b *argonv1.ShareUsage) bool {
+	return a.GetName() == b.GetName() && a.GetTotalBytes() == b.GetTotalBytes() && !differsNotably(a.GetUsedBytes(), b.GetUsedBytes())
 }
 
 // cpuUsageChanged reports whether any workload is new or has significantly changed its CPU usage. A

@@ -92,12 +92,14 @@ type Space struct {
 	store  volume.Store
 	images string // image directory
 	work   *meter.Meter
+	shares func() []*argonv1.ShareUsage
 }
 
 // NewSpace returns an implementation of agentreplica.Space. The images argument is the directory of
-// the image store. The workload meter is nil on a server that runs no workloads.
-func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter) Space {
-	return Space{disks, store, images, work}
+// the image store. The workload meter is nil on a server that runs no workloads. The shares
+// function returns the usage of the shares that the server serves.
+func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter, shares func() []*argonv1.ShareUsage) Space {
+	return Space{disks, store, images, work, shares}
 }
 
 // Disks implements agentreplica.Space.
@@ -108,7 +110,7 @@ func (s Space) Retire(name string) error { return s.disks.GiveUp(name) }
 
 // Measure implements agentreplica.Space.
 func (s Space) Measure() (*argonv1.Usage, error) {
-	u := &argonv1.Usage{ReserveBytes: host.ReservedBytes, Disks: s.disks.host.Measure()}
+	u := &argonv1.Usage{ReserveBytes: host.ReservedBytes, Disks: s.disks.host.Measure(), Shares: s.shares()}
 	list := s.store.List()
 	for _, volumeID := range slices.Sorted(maps.Keys(list)) {
 		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {

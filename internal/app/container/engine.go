@@ -128,6 +128,11 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start shim: %w", err)
 	}
+	if s.Connect != nil {
+		if err := s.Connect(pid); err != nil {
+			return nil, err
+		}
+	}
 	c := e.container(proc.Running{ID: s.ID, PID: pid})
 	return c, c.sendConfig(ctx, ShimConfig{s, e.opts.Setup})
 }

@@ -90,7 +90,9 @@ func runContainer(dir string, log io.Writer) (_ Exit, err error) {
 		return Exit{}, err
 	}
 	defer lock.Close()
-	k.users = taken
+	if !k.spec.usesHostIDs() {
+		k.users = taken
+	}
 	kills, err := cgroup.OpenOOMKills()
 	if err != nil {
 		return Exit{}, err

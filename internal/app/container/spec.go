@@ -1,6 +1,7 @@
 package container
 
 import (
+	"strconv"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +14,8 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/signals"
+	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
 // Spec describes a container to run.
@@ -56,7 +59,26 @@ type Spec struct {
 	Terminal bool `json:"terminal,omitempty"`
 	// StopSignal is the signal that asks the container to exit. It defaults to SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty"`
+	// Shares are mounted with the kernel's NFS client, so Connect must give the container a network.
+	// NFS does not support ID-mapped mounts. The users of a container with shares therefore have the
+	// same IDs on the host, although their capabilities still apply only inside the container.
+	Shares []share.Mount `json:"shares,omitempty"`
+	// FileServer runs the container without a user namespace, and with the capabilities that an NFS
+	// server needs. It must be set only for trusted programs.
+	FileServer bool `json:"file_server,omitempty"`
+	// Connect, if set, configures the container's network namespace before anything is mounted. The
+	// argument is a process in that namespace.
+	Connect func(pid int) error `json:"-"`
 }
+
+// usesHostIDs reports whether the container's user IDs are the same as the host's.
+func (s *Spec) usesHostIDs() bool { return s.FileServer || len(s.Shares) > 0 }
+
+// ShareDir returns the path at which Spec.Shares[i] is mounted in the shim's mount namespace.
+func ShareDir(i int) string { return filepath.Join(SharesDir, strconv.Itoa(i)) }
+
+// SharesDir is the parent of all directories that ShareDir returns.
+const SharesDir = runc.Dir + "/shares"
 
 // Mount makes a host resource available at a path in the container.
 type Mount struct {
@@ -75,6 +97,8 @@ type Mount struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// FileSystem is ext4 (the default) or xfs.
 	FileSystem string `json:"file_system,omitempty"`
+	// Device, if set for a volume, is a path in the container at which its block device appears.
+	Device string `json:"device,omitempty"`
 }
 
 // File is a read-only file injected into a container. It is owned by the container's user.
@@ -119,6 +143,13 @@ func (s *Spec) check() error {
 			return fmt.Errorf("mount %s at /: cannot replace the root file system", m.Source)
 		case seen[target]:
 			return fmt.Errorf("two mounts at %s: each mount needs its own target path", target)
+		}
+		seen[target] = true
+	}
+	for _, m := range s.Shares {
+		target := filepath.Clean(m.Path)
+		if !filepath.IsAbs(target) || target == "/" || seen[target] {
+			return fmt.Errorf("mount share %s at %q: the path must be absolute and not in use", m.Name, m.Path)
 		}
 		seen[target] = true
 	}

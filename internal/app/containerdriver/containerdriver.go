@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/share"
 )
 
 // Options configures a Hypervisor.
@@ -32,6 +33,8 @@ type Options struct {
 	Serve func(ctx context.Context, guestID string) (Service, error)
 	// Secrets adds a starting guest's secret environment variables and files to its spec.
 	Secrets func(ctx context.Context, guestID string, to *container.Spec) error
+	// Shares returns the shares that a starting guest mounts.
+	Shares func(guestID string) ([]share.Mount, error)
 }
 
 // Service describes the cluster services of one guest.
@@ -45,6 +48,10 @@ type Service struct {
 	Environment []string
 	// Ports maps the guest's loopback ports to the sockets in Dir that they forward to.
 	Ports map[uint16]string
+	// FileServer is true if the guest is the file server of a share. Such a guest runs Command, and
+	// never a command from its spec.
+	FileServer bool
+	Command []string
 	Stop  func()
 }
 
@@ -89,25 +96,46 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	if err := h.opts.Secrets(ctx, s.ID, &spec); err != nil {
 		return nil, err
 	}
-	c, err := h.opts.Engine.Create(ctx, spec)
-	if err != nil {
+	if spec.Shares, err = h.opts.Shares(s.ID); err != nil {
 		return nil, err
 	}
-	for _, n := range s.Networks {
-		err = errors.Join(err, attachNIC(c.PID(), n))
+	var mounts *shareMounts
+	spec.Connect = func(pid int) (err error) {
+		for _, n := range s.Networks {
+			err = errors.Join(err, attachNIC(pid, n))
+		}
+		if err == nil && len(spec.Shares) > 0 {
+			if mounts, err = openShareMounts(pid); err == nil {
+				err = mounts.restrictToRoot()
+			}
+		}
+		return err
 	}
-	if err == nil {
-		err = c.Start(ctx)
-	}
+	c, err := h.opts.Engine.Create(ctx, spec)
 	if err != nil {
-		return nil, errors.Join(err, c.Kill(context.WithoutCancel(ctx)))
+		mounts.release()
+		return nil, err
 	}
-	return h.guest(c, service), nil
+	g := h.guest(c, service, mounts)
+	if err := c.Start(ctx); err != nil {
+		return nil, errors.Join(err, g.Kill(context.WithoutCancel(ctx)))
+	}
+	return g, nil
 }
 
-func (h *Hypervisor) guest(c *container.Container, s Service) *guest {
+// guest returns the guest for a container. mounts is nil if the container has no shares.
+func (h *Hypervisor) guest(c *container.Container, s Service, mounts *shareMounts) *guest {
 	context.AfterFunc(contextUntil(c.Done()), s.Stop)
-	return &guest{c, h}
+	if mounts == nil {
+		return &guest{c, h, c.Done()}
+	}
+	done := make(chan struct{})
+	go func() { // This goroutine ends with the container, and Done waits for it.
+		defer close(done)
+		mounts.abortOnceKilled(c.Done())
+		mounts.release()
+	}()
+	return &guest{c, h, done}
 }
 
 // contextUntil returns a context that is canceled when done is closed.
@@ -127,12 +155,15 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		Env:     slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
 		WorkDir: cmp.Or(s.Container.WorkDir, image.Config.WorkingDir), User: cmp.Or(s.Container.User, image.Config.User),
 		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: image.Config.StopSignal,
-		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit,
+		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit, FileServer: service.FileServer,
 		Limits: cgroup.Limits{CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight, MemoryBytes: uint64(s.MemoryBytes)},
 		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
 	}
 	if h := s.Container.Health; h != nil {
 		is.Health = &container.Health{HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Interval}
+	}
+	if service.FileServer {
+		is.Args = service.Command
 	}
 	is.Files = resolverFiles(s)
 	for port, socket := range service.Ports {
@@ -141,7 +172,11 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	for i, d := range s.Disks {
 		if i < len(s.Container.Mounts) {
 			m := s.Container.Mounts[i]
-			is.Mounts = append(is.Mounts, container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem})
+			mount := container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem}
+			if service.FileServer {
+				mount.Device = share.DevicePath
+			}
+			is.Mounts = append(is.Mounts, mount)
 		}
 	}
 	return is
@@ -183,7 +218,11 @@ func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, er
 	if err != nil {
 		return nil, fmt.Errorf("start cluster services for %s: %w", id, err)
 	}
-	return h.guest(c, s), nil
+	var mounts *shareMounts
+	if hasShareMounts(c.PID()) {
+		mounts, _ = openShareMounts(c.PID()) // fails only if the container has just exited
+	}
+	return h.guest(c, s, mounts), nil
 }
 
 // List implements hypervisor.Hypervisor.
@@ -200,7 +239,11 @@ func (h *Hypervisor) List(ctx context.Context) (ids []string, err error) {
 type guest struct {
 	*container.Container
 	driver *Hypervisor
+	done   <-chan struct{}
 }
+
+// Done returns a channel that is closed when the container has exited and its NICs are gone.
+func (g *guest) Done() <-chan struct{} { return g.done }
 
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	s, err := g.Container.Status(ctx)

@@ -7,7 +7,7 @@ import "github.com/argon-cluster/argon/internal/cli/command"
 var flagGroups = []command.FlagGroup{
 	{Title: "Container", Flags: []string{"image", "user", "workdir", "terminal", "read-only", "env", "remove-env"}},
 	{Title: "Instances and placement", Flags: []string{"instances", "singleton", "zone", "on-label", "remove-on-label", "priority", "pin", "may-move", "on-failure"}},
-	{Title: "Volumes and secrets", Flags: []string{"volume", "remove-volume", "secret", "remove-secret", "env-secret", "remove-env-secret", "reload-signal"}},
+	{Title: "Storage and secrets", Flags: []string{"volume", "remove-volume", "share", "remove-share", "secret", "remove-secret", "env-secret", "remove-env-secret", "reload-signal"}},
 	{Title: "Networking", Flags: []string{"network", "remove-network", "publish", "unpublish"}},
 	{Title: "Messaging", Flags: []string{"messaging-group", "allow-messaging", "deny-messaging"}},
 	{Title: "Resource limits", Flags: []string{"cpus", "cpu-cap", "cpu-weight", "memory", "pids-limit", "writable-layer", "network-rate"}},

@@ -178,7 +178,7 @@ type appFlags struct {
 	instances                     instancesFlag
 	singleton, readOnly, terminal bool
 	ports, networks, env          []string
-	volumes                       []string
+	volumes, shares []string
 	memory, layer                 cliflag.WholeSize
 	cpus, pidsLimit               uint32
 	cpuCap                        workload.CPUCap
@@ -209,6 +209,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringArrayVarP(&p.env, "env", "e", nil, "set the environment variable `NAME=VALUE` (repeatable)")
 	f.StringVar(&p.reloadSignal, "reload-signal", "", "send `SIGNAL`, such as SIGHUP, to instances when a secret file changes, instead of replacing them")
 	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
+	f.StringArrayVar(&p.shares, "share", nil, "mount a share in every instance, as `NAME:PATH[,ro]`, such as home:/var/www (repeatable)")
 	f.StringArrayVar(&p.volumes, "volume", nil, "mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
 	f.StringArrayVar(&p.networks, "network", nil, "connect to the network `NAME[,ip=IP]` (repeatable; default: the network named default)")
 	f.Var(&p.memory, "memory", "memory limit per instance; an instance that exceeds it is killed")
@@ -397,9 +398,11 @@ func (p *appFlags) addLists(s *argonv1.AppSpec) error {
 	volumes, errVolumes := workload.ParseAppVolumes(p.volumes, s.GetVolumes()...)
 	files, errFiles := secret.ParseFiles(p.secrets)
 	variables, errVariables := secret.ParseVariables(p.envSecrets)
-	if err := cmp.Or(errPorts, errNetworks, errVolumes, errFiles, errVariables); err != nil {
+	shares, errShares := workload.ParseShares(p.shares)
+	if err := cmp.Or(errPorts, errNetworks, errVolumes, errFiles, errVariables, errShares); err != nil {
 		return err
 	}
+	s.Template.Shares = cliflag.AddEntries(s.Template.GetShares(), shares, (*argonv1.ShareMount).GetPath)
 	s.Volumes = cliflag.AddEntries(s.GetVolumes(), volumes, (*argonv1.AppVolume).GetName)
 	s.Template.Ports = cliflag.AddEntries(s.Template.GetPorts(), ports, portKey)
 	s.Template.Networks = cliflag.AddEntries(s.Template.GetNetworks(), networks, (*argonv1.NetworkInterface).GetNetworkId)

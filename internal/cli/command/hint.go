@@ -55,6 +55,7 @@ var nouns = []hint{
 	{words: []string{"template", "iso", "images"}, commands: []string{"image"}},
 	{words: []string{"net", "bridge", "vnet", "networks"}, commands: []string{"network"}},
 	{words: []string{"fw", "rule", "rules", "acl", "security-group"}, commands: []string{"firewall"}},
+	{words: []string{"shares", "nfs"}, commands: []string{"share"}},
 	{words: []string{"snap", "snapshots"}, commands: []string{"snapshot"}},
 	{words: []string{"user", "users", "cert", "clients"}, commands: []string{"client"}},
 	{words: []string{"ls", "list", "ps", "top"}, commands: []string{"machine ls"}},

@@ -89,7 +89,7 @@ type createFlags struct {
 	spec           specFlags
 	disk           cliflag.WholeSize
 	volumes, ports []string
-	networks       []string
+	networks, shares []string
 	boot           cloudInitFlags
 }
 
@@ -103,6 +103,7 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	flags.StringVar(&c.req.Cd, "cdrom", "", "insert the ISO `IMAGE` into the CD drive; with --disk and no --image, the disk is empty and the machine boots from the CD")
 	flags.StringVar(&c.req.Floppy, "floppy", "", "insert `IMAGE` into the floppy drive; with --disk and no --image, the disk is empty and the machine boots from the floppy")
 	completion.Flag(sess, cmd, "floppy", completion.ImageNames)
+	flags.StringArrayVar(&c.shares, "share", nil, "mount a share through cloud-init, as `NAME:PATH[,ro]`, such as home:/home (repeatable)")
 	c.boot.add(cmd)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	completion.Flag(sess, cmd, "cdrom", completion.ImageNames)
@@ -136,6 +137,9 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 	}
 	req.Spec.VolumeIds = c.volumes
 	if req.Spec.Ports, err = workload.ParsePorts(c.ports); err != nil {
+		return nil, command.Usagef(cmd, "%v", err)
+	}
+	if req.Spec.Shares, err = workload.ParseShares(c.shares); err != nil {
 		return nil, command.Usagef(cmd, "%v", err)
 	}
 	if len(c.networks) > 0 {

@@ -9,7 +9,7 @@ var flagGroups = []command.FlagGroup{
 	{Title: "Image and disks", Flags: []string{"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "replicas", "class", "only-on"}},
 	{Title: "CPU and memory", Flags: []string{"cpus", "max-cpus", "memory", "max-memory", "acceleration"}},
 	{Title: "Networking", Flags: []string{"network", "networks", "publish", "unpublish"}},
-	{Title: "Cloud-init", Flags: []string{"cloud-init", "user", "ssh-key", "password-hash", "user-data", "network-config"}},
+	{Title: "Cloud-init", Flags: []string{"cloud-init", "user", "ssh-key", "password-hash", "user-data", "network-config", "share"}},
 	{Title: "Boot and firmware", Flags: []string{"boot", "boot-from", "boot-url", "firmware", "secure-boot", "tpm"}},
 	{Title: "Virtual hardware", Flags: []string{"hardware", "chipset", "disk-bus", "iothreads", "nic", "screen", "pointer", "keyboard", "clock"}},
 	{Title: "Resource limits", Flags: []string{"cpu-cap", "cpu-weight", "disk-iops", "disk-rate", "network-rate"}},

@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"google.golang.org/protobuf/proto"
 )
 
 // This file executes one step of an apply plan, by calling the API operations that create or update
@@ -56,6 +58,18 @@ func writeApp(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) 
 		return err
 	}
 	_, err = mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
+	return err
+}
+
+func writeShare(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
+	as := s.desired.(*argonv1.CreateShareRequest)
+	if len(s.changes) == 0 {
+		_, err = mutate(ctx, c, c.Shares.CreateShare, as)
+		return err
+	}
+	spec := proto.CloneOf(as.GetSpec())
+	spec.Export = cmp.Or(spec.GetExport(), &argonv1.ShareExport{}) // an unset export would keep the old settings
+	_, err = mutate(ctx, c, c.Shares.SetShare, &argonv1.SetShareRequest{Name: s.Name, Spec: spec, Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
 	return err
 }
 

@@ -47,6 +47,9 @@ func (k kind) name() string { return cmp.Or(k.alias, k.record) }
 // for firewall rules has the same name.
 const kindFirewall = "firewall"
 
+// kindShare is the name that YAML documents use for shares, which the catalog stores as apps.
+const kindShare = "share"
+
 // referencedKinds are the kinds that documents can refer to but not define.
 var referencedKinds = []kind{
 	{record: catalog.KindImage, read: (*State).readImages},
@@ -76,12 +79,23 @@ var kinds = []kind{
 		remove:     removeVolume,
 	},
 	{
+		record:     catalog.KindApp,
+		alias:      kindShare,
+		request:    &argonv1.CreateShareRequest{},
+		changeable: []string{"deletion_protection", "labels", "spec.size_bytes", "spec.replicas", "spec.memory_bytes", "spec.export"},
+		createOnly: []string{"snapshot_share", "snapshot"},
+		defaulted:  []string{"spec.size_bytes", "spec.replicas", "spec.network_id", "spec.memory_bytes"},
+		read:       (*State).readShares,
+		write:      writeShare,
+		remove:     removeShare,
+	},
+	{
 		record:  catalog.KindMachine,
 		request: &argonv1.CreateMachineRequest{},
 		changeable: []string{
 			"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
 			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_failure", "spec.checkpoint_interval", "spec.checkpoints_kept",
-			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container",
+			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container", "spec.shares",
 		},
 		createOnly: []string{
 			"image", "storage", "cd", "floppy", "on", "spec.cloud_init", "spec.container.image_id",

@@ -14,7 +14,7 @@ func TestEveryCatalogKindIsDescribed(t *testing.T) {
 	for _, k := range slices.Concat(kinds, referencedKinds) {
 		described = append(described, k.record)
 	}
-	slices.Sort(described)
+	described = slices.Compact(slices.Sorted(slices.Values(described))) // apps and shares have the same record
 	if want := slices.Sorted(slices.Values(catalog.NamedKinds())); !slices.Equal(described, want) {
 		t.Errorf("kinds.go describes %v, but the catalog has %v: add the kind to kinds or referencedKinds", described, want)
 	}

@@ -137,7 +137,7 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 		}
 		switch {
 		case p.names[resource(r.Kind, r.Name)] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
-		case r.Kind == catalog.KindMachine && (has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
+		case r.Kind == catalog.KindMachine && (has(kindShare, r.Name) || has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // it may be in a registry
 		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
 		case r.Kind == "app image", r.Kind == catalog.KindImage && isFile(r.Name):

@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
 
 // Prune removes one resource. It first checks that the resource still matches the label selector
@@ -200,7 +201,8 @@ func newUser(key ops.Resource, request proto.Message) user {
 	u := user{key: key, uses: map[ops.Resource]bool{}}
 	for _, r := range References(request) {
 		u.uses[resource(r.Kind, r.Name)] = true
-		if r.Kind == catalog.KindMachine { // it may be an instance of an app
+		if r.Kind == catalog.KindMachine { // it may be an instance of an app, or the file server of a share
+			u.uses[resource(kindShare, r.Name)] = true
 			u.uses[resource(catalog.KindApp, r.Name)], u.uses[resource(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
 		}
 	}
@@ -208,6 +210,8 @@ func newUser(key ops.Resource, request proto.Message) user {
 	switch r := request.(type) {
 	case *argonv1.CreateMachineRequest:
 		volumes = r.GetVolumes()
+	case *argonv1.CreateShareRequest:
+		volumes = []*argonv1.AppVolume{{Name: shares.VolumeName(r.GetName())}}
 	case *argonv1.CreateAppRequest:
 		volumes = r.GetSpec().GetVolumes()
 		u.uses[resource(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true
@@ -235,6 +239,11 @@ func (u user) needs(r *argonv1.PruneStep) bool {
 
 func removeVolume(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
 	_, err := mutate(ctx, c, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses()})
+	return err
+}
+
+func removeShare(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses()})
 	return err
 }
 

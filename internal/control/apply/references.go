@@ -22,6 +22,8 @@ var referenceFields = map[protoreflect.FullName]string{
 	"argon.v1.FloatingIPTarget.machine_id":         catalog.KindMachine,
 	"argon.v1.FirewallPeer.machine_id":             catalog.KindMachine,
 	"argon.v1.Container.image_id":                  "app image",
+	"argon.v1.ShareMount.name": kindShare,
+	"argon.v1.ShareSpec.network_id": catalog.KindNetwork,
 	"argon.v1.SecretRef.name":                      catalog.KindSecret,
 	"argon.v1.CreateMachineRequest.image":          catalog.KindImage,
 	"argon.v1.CreateVolumeRequest.image":           catalog.KindImage,

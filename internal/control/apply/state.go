@@ -125,6 +125,21 @@ func (p *State) readVolumes(ctx context.Context, c Service) error {
 	return err
 }
 
+// readShares must run after readVolumes. A share's volume is part of the share, so it is marked as
+// auxiliary and is not exported.
+func (p *State) readShares(ctx context.Context, c Service) error {
+	list, err := query(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{})
+	for _, v := range list.GetShares() {
+		meta := v.GetMeta()
+		p.add(kindShare, meta, &argonv1.CreateShareRequest{Name: meta.GetName(), Spec: v.GetSpec(), Labels: meta.GetLabels(), DeletionProtection: meta.GetDeletionProtection()})
+		p.auxiliary[v.GetVolume()] = true
+		if m := v.GetFileServer().GetMachine(); m != nil { // firewall rules and floating IPs refer to the file server as a machine
+			p.refer(catalog.KindMachine, m.GetMeta(), meta.GetName())
+		}
+	}
+	return err
+}
+
 func (p *State) readMachines(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Machines.ListMachines, &argonv1.ListMachinesRequest{})
 	for _, v := range list.GetMachines() {
@@ -146,6 +161,9 @@ func (p *State) readApps(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{})
 	for _, v := range list.GetApps() {
 		g := v.GetApp()
+		if record.IsShare(g) {
+			continue
+		}
 		finished := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""
 		p.running[resource(catalog.KindApp, g.GetMeta().GetName())] = g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !finished
 		p.add(catalog.KindApp, g.GetMeta(), &argonv1.CreateAppRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})

@@ -69,6 +69,14 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.TPM {
 		add(errors.New("no available server can provide a TPM: install swtpm"), func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapTPM) })
 	}
+	if d.NFSServer {
+		add(errors.New("no available server can serve a share: install nfs-ganesha, nfs-ganesha-vfs and xfsprogs"),
+			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSServer) })
+	}
+	if d.NFSClient {
+		add(errors.New("no available server can mount a share: this requires a kernel with the NFS 4 client (module nfsv4)"),
+			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSClient) })
+	}
 	if d.Started.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		add(errors.New("no available server has a CPU compatible with the one the machine was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}

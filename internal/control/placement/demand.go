@@ -19,6 +19,9 @@ type Demand struct {
 	Need
 	// KVM is true if the workload cannot be emulated. TPM is true if it has a TPM.
 	KVM, TPM bool
+	// NFSServer is true for the file server of a share. NFSClient is true for an app instance that
+	// mounts a share.
+	NFSServer, NFSClient bool
 	// Trusted restricts placement to servers with the vote role. A bus instance requires this,
 	// because it can read every NATS account.
 	Trusted bool

@@ -6,6 +6,7 @@
 package install
 
 import (
+	"slices"
 	"bytes"
 	"context"
 	_ "embed"
@@ -51,9 +52,15 @@ type dependency struct{ program, debian string }
 
 var (
 	baseDependencies = []dependency{{"ip", "iproute2"}}
-	// workloadDependencies are required to run machines and apps.
-	workloadDependencies = []dependency{{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}, {"mkfs.ext4", "e2fsprogs"}}
+	// workloadDependencies are required to run machines, apps and shares.
+	workloadDependencies = []dependency{
+		{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}, {"mkfs.ext4", "e2fsprogs"},
+		{"mkfs.xfs", "xfsprogs"}, {"ganesha.nfsd", ganeshaPackage},
+	}
 )
+
+// ganeshaPackage is NFS-Ganesha's VFS backend, which depends on NFS-Ganesha.
+const ganeshaPackage = "nfs-ganesha-vfs"
 
 // Options configures Run.
 type Options struct {
@@ -120,6 +127,13 @@ func (o Options) installDependencies(ctx context.Context) error {
 		if err := o.run(cmd); err != nil {
 			return fmt.Errorf("install packages %s: %w", list, err)
 		}
+	}
+	if !slices.Contains(missing, ganeshaPackage) {
+		return nil
+	}
+	// The package starts an NFS server on the host. Argon runs its own for each share.
+	if err := o.run(exec.CommandContext(ctx, "systemctl", "disable", "--now", "nfs-ganesha.service")); err != nil {
+		o.Progress("failed to disable nfs-ganesha.service, which Argon does not need: " + err.Error())
 	}
 	return nil
 }

@@ -113,14 +113,22 @@ func checkYAML(what string, data []byte, mark string) error {
 	return nil
 }
 
+// SetsMounts reports whether user data is a cloud-config document with a "mounts" key. That key
+// replaces the mounts that are passed to Files.
+func SetsMounts(userData []byte) bool {
+	var config map[string]any
+	return bytes.HasPrefix(userData, []byte("#cloud-config")) && yaml.Unmarshal(userData, &config) == nil && config["mounts"] != nil
+}
+
 // File is a file on the seed disk.
 type File struct {
 	Name string
 	Data []byte
 }
 
-// Files returns the files of a machine's seed disk. The result is the same on every server.
-func Files(m *argonv1.Machine) ([]File, error) {
+// Files returns the files of a machine's seed disk. The result is the same on every server. Each
+// element of mounts holds the fields of an fstab(5) entry that cloud-init adds and mounts.
+func Files(m *argonv1.Machine, mounts ...[]string) ([]File, error) {
 	b := m.GetSpec().GetCloudInit()
 	meta, err := yaml.Marshal(map[string]any{
 		"instance-id":    fmt.Sprintf("%s-%d", m.GetMeta().GetId(), b.GetRevision()),
@@ -129,7 +137,7 @@ func Files(m *argonv1.Machine) ([]File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode meta-data: %w", err)
 	}
-	config, err := cloudConfig(b)
+	config, err := cloudConfig(b, mounts)
 	if err != nil {
 		return nil, err
 	}
@@ -147,8 +155,11 @@ func Files(m *argonv1.Machine) ([]File, error) {
 }
 
 // cloudConfig converts the fields of b to a cloud-config document.
-func cloudConfig(b *argonv1.CloudInit) ([]byte, error) {
+func cloudConfig(b *argonv1.CloudInit, mounts [][]string) ([]byte, error) {
 	config := map[string]any{}
+	if len(mounts) > 0 {
+		config["mounts"] = mounts
+	}
 	user := map[string]any{}
 	if name := b.GetUser(); name != "" {
 		user["name"] = name

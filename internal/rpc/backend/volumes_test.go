@@ -68,7 +68,7 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 	opened, err := storage.OpenDisks(t.Context(), storage.DiskOptions{Host: disk, ClusterID: "C", Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	defer opened.Replicas().Close()
-	u, err := storage.NewSpace(opened, volumes.Mirror, dir, nil).Measure()
+	u, err := storage.NewSpace(opened, volumes.Mirror, dir, nil, func() []*argonv1.ShareUsage { return nil }).Measure()
 	must(t, err)
 	if len(u.GetReplicas()) != 1 || u.GetReplicas()[0].GetUsedBytes() == 0 || len(u.GetDisks()) != 1 || u.GetDisks()[0].GetFreeBytes() == 0 {
 		t.Errorf("measured %v", u)

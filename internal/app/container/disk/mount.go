@@ -36,6 +36,9 @@ type Options struct {
 	ReadOnly bool
 	// FileSystem is the file system to create on an unformatted volume: ext4 (the default) or xfs.
 	FileSystem string
+	// SyncDirectories makes each change to a directory durable before the system call returns, which
+	// the clients of an NFS server rely on.
+	SyncDirectories bool
 	// OnFormat is called with the root of a newly created file system, before its first use.
 	OnFormat func(dir string) error
 	// Log receives non-fatal errors.
@@ -78,6 +81,9 @@ func newFrontend(o Options) (frontend, error) {
 
 // Source returns the volume's socket or device path.
 func (d *Disk) Source() string { return d.opts.Source }
+
+// Device returns the path of the volume's block device.
+func (d *Disk) Device() string { return d.device }
 
 // Grow expands the file system online to the volume's new size in bytes.
 func (d *Disk) Grow(bytes int64) error {
@@ -147,6 +153,9 @@ func (d *Disk) mount(kind fileSystem) error {
 	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOATIME)
 	if d.opts.ReadOnly {
 		flags |= unix.MS_RDONLY
+	}
+	if d.opts.SyncDirectories {
+		flags |= unix.MS_DIRSYNC
 	}
 	if err := unix.Mount(d.device, d.opts.At, kind.name, flags, kind.options); err != nil {
 		return fmt.Errorf("mount %s file system: %w", kind.name, err)

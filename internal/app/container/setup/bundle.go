@@ -54,8 +54,23 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 	if b.Hostname == "" {
 		b.Hostname = s.ID
 	}
+	if s.FileServer {
+		grantFileServer(b)
+	}
 	b.Linux.Seccomp, err = seccomp.GetDefaultProfile(b)
 	return b, err
+}
+
+// grantFileServer gives a container the privileges of an NFS server. Such a server acts as each
+// client's user, and calls open_by_handle_at(2), which works only in the host's user namespace.
+func grantFileServer(b *specs.Spec) {
+	b.Linux.UIDMappings, b.Linux.GIDMappings = nil, nil
+	b.Linux.Namespaces = slices.DeleteFunc(b.Linux.Namespaces, func(n specs.LinuxNamespace) bool { return n.Type == specs.UserNamespace })
+	granted := []string{
+		"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_FSETID", "CAP_SETGID", "CAP_SETUID",
+		"CAP_NET_ADMIN", // for the firewall in the container's network namespace
+	}
+	b.Process.Capabilities = &specs.LinuxCapabilities{Bounding: granted, Permitted: granted, Effective: granted}
 }
 
 // systemMounts returns the mounts that every container has.

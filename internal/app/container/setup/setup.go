@@ -7,6 +7,7 @@
 package setup
 
 import (
+	"slices"
 	"context"
 	"errors"
 	"fmt"
@@ -136,7 +137,7 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 	if err != nil {
 		return nil, nil, err
 	}
-	m, err := k.runcCreate(mounts.placed, stdout, stderr)
+	m, err := k.runcCreate(slices.Concat(mounts.placed, mounts.shares, mounts.devices), stdout, stderr)
 	if err == nil {
 		// From here on this process only serves volumes. It joins the I/O cgroup because it
 		// reconnects the NBD devices, and kernel writeback depends on those connections.

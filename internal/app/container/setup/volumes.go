@@ -26,6 +26,9 @@ import (
 // mounts holds a container's mounts, staged where runc can bind them.
 type mounts struct {
 	placed []container.Mount
+	// shares and devices hold the container's NFS mounts and block devices. They stay mounted until
+	// the shim's mount namespace is released.
+	shares, devices []container.Mount
 	disks  []*disk.Disk
 }
 
@@ -51,11 +54,18 @@ func (k *creator) prepareVolumes() (err error) {
 // bind them. It blocks until the volumes are being served.
 func (k *creator) placeMounts(ns *os.File) (*mounts, error) {
 	all := &mounts{}
+	if k.spec.FileServer {
+		ns = nil // a share stores the user IDs of its clients, which can exceed the mapped range
+	}
 	for i, m := range k.spec.Mounts {
 		if err := k.place(all, m, filepath.Join(mountsDir, strconv.Itoa(i)), ns); err != nil {
 			all.close(k.log)
 			return nil, fmt.Errorf("prepare mount at %s: %w", m.Target, err)
 		}
+	}
+	if err := k.placeShares(all); err != nil {
+		all.close(k.log)
+		return nil, err
 	}
 	return all, nil
 }
@@ -73,6 +83,9 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 			return err
 		}
 		all.disks = append(all.disks, d)
+		if m.Device != "" {
+			all.devices = append(all.devices, container.Mount{Source: d.Device(), Target: m.Device})
+		}
 	}
 	if about.Mode().IsRegular() {
 		err = os.WriteFile(at, nil, 0o600)
@@ -96,7 +109,7 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 func (k *creator) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
 	return disk.Mount(disk.Options{
 		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices, IOGroup: k.ioGroup,
-		At: at, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, Log: k.log,
+		At: at, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, SyncDirectories: k.spec.FileServer, Log: k.log,
 		OnFormat: func(dir string) error { return k.chownVolume(dir, m.Target) },
 	})
 }

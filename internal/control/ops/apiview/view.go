@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
 
 // This file contains the pure functions that convert records to API views.
@@ -224,6 +225,10 @@ func Warnings(st *catalog.State) []*argonv1.Hint {
 		w = append(w, store.Warnings(st, v)...)
 	}
 	for _, m := range ops.SortedRecords(&st.Machines) {
+		if u := shares.Usage(st, m); record.IsFileServer(m.GetSpec()) && shares.AlmostFull(u) {
+			w = append(w, record.Hintf("share %s is almost full (%s of %s used): resize it or delete files",
+				m.GetMeta().GetName(), humanize.IBytes(u.GetUsedBytes()), humanize.IBytes(u.GetTotalBytes())))
+		}
 		for _, c := range closedPorts(st, m) {
 			w = append(w, record.Hintf("%s %s is unreachable at %s", record.Noun(m), m.GetMeta().GetName(), c))
 		}

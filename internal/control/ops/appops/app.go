@@ -34,9 +34,21 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 	if err := ops.CheckName("app", name); err != nil {
 		return nil, err
 	}
-	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error {
-		if _, ok := ops.ByName(&st.Apps, name); ok {
-			return ops.AlreadyExists("app", name)
+	if err := checkNotFileServer(name, req.GetSpec()); err != nil {
+		return nil, err
+	}
+	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error { return PlanCreate(st, txn, req) })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CreateAppResponse{App: view}, nil
+}
+
+// PlanCreate validates a new app and adds its creation to a transaction.
+func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppRequest) error {
+	name := req.GetName()
+		if other, ok := ops.ByName(&st.Apps, name); ok {
+			return ops.AlreadyExists(resourceOf(other).Kind, name)
 		}
 		if _, ok := ops.ByName(&st.Machines, name); ok { // apps and machines share one namespace in networks
 			return ops.AlreadyExists("machine", name)
@@ -58,17 +70,26 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 		txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
 		holdGroupOwner(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
+machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
 		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.CreateAppResponse{App: view}, nil
 }
 
 // SetApp updates an app. It returns once the change is recorded.
 func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.SetAppResponse, error) {
 	view, err := s.change(ctx, req, func(st *catalog.State, g *argonv1.App) error {
+		if err := cmp.Or(checkNotShare(g), checkNotFileServer(req.GetName(), req.GetSpec())); err != nil {
+			return err
+		}
+		return s.PlanUpdate(st, g, req)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetAppResponse{App: view}, nil
+}
+
+// PlanUpdate validates a change and applies it to g, which must be a copy of the app's record.
+func (s Apps) PlanUpdate(st *catalog.State, g *argonv1.App, req *argonv1.SetAppRequest) error {
 		ops.SetProtection(g.GetMeta(), req.DeletionProtection)
 		if err := ops.SetLabels("app", g.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
 			return err
@@ -77,16 +98,14 @@ func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.
 			return err
 		}
 		return applySpec(st, g, req.GetSpec(), timestamppb.New(s.Parts.Now()))
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.SetAppResponse{App: view}, nil
 }
 
 // RollBackApp returns an app to an earlier revision. It returns once the change is recorded.
 func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) (*argonv1.RollBackAppResponse, error) {
 	view, err := s.change(ctx, req, func(st *catalog.State, g *argonv1.App) error {
+		if err := checkNotShare(g); err != nil {
+			return err
+		}
 		i := apps.LastGood(g)
 		if to := req.GetTo(); to != 0 {
 			i = slices.IndexFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool { return r.GetRevision() == to })
@@ -209,6 +228,7 @@ func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*ca
 		txn.Put(g)
 		holdGroupOwner(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
+machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
 		if len(g.GetSpec().GetTemplate().GetPorts()) > 0 {
 			txn.Put(proto.CloneOf(ops.OldestServer(st)))
 		}
@@ -279,6 +299,12 @@ func (s Apps) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, stream
 // RemoveApp removes an app and its instances, and returns once they are gone. The app's volumes are
 // kept.
 func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*argonv1.RemoveAppResponse, error) {
+	return s.Remove(ctx, req, func(_ *catalog.State, g *argonv1.App) error { return checkNotShare(g) })
+}
+
+// Remove is like RemoveApp, but also removes the app of a share. It first calls check, in the same
+// transaction, and fails if check does.
+func (s Apps) Remove(ctx context.Context, req *argonv1.RemoveAppRequest, check func(*catalog.State, *argonv1.App) error) (*argonv1.RemoveAppResponse, error) {
 	var id string
 	var kept []string
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -286,9 +312,12 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 		if !ok {
 			return ops.NotFound("app", req.GetName())
 		}
+		if err := check(st, g); err != nil {
+			return err
+		}
 		id, kept = g.GetMeta().GetId(), nil
 		for m := range st.InstancesOf(id) {
-			if err := networkops.CheckNoFloatingIPs(ops.Resource{Kind: "app", Name: req.GetName()}, slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
+			if err := networkops.CheckNoFloatingIPs(resourceOf(g), slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
 				return err
 			}
 			for _, v := range m.GetSpec().GetVolumeIds() {
@@ -301,7 +330,7 @@ func (s Apps) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*ar
 		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			return nil // removal is already in progress; wait for it
 		}
-		if err := cmp.Or(ops.CheckRevision("app", g.GetMeta(), req), ops.CheckUnprotected("app", g.GetMeta())); err != nil {
+		if err := cmp.Or(ops.CheckRevision(resourceOf(g).Kind, g.GetMeta(), req), ops.CheckUnprotected(resourceOf(g).Kind, g.GetMeta())); err != nil {
 			return err
 		}
 		over := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""
@@ -351,6 +380,9 @@ func checkInstancesStoppable(st *catalog.State, appID, action string) error {
 func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {
 	id := g.GetSpec().GetTemplate().GetContainer().GetImageId()
 	v := &argonv1.AppView{App: g, Image: cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")}
+	if record.IsShare(g) {
+		v.Image = "(share)"
+	}
 	if record.FormatEnum(g.GetDesired()) == "running" {
 		v.Desired = uint32(len(apps.Slots(st, g)))
 	}

@@ -43,7 +43,7 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 	if g.Spec.Template.Container == nil {
 		g.Spec.Template.Container = &argonv1.Container{}
 	}
-	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, appBus, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppFits} {
+	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, appBus, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares, checkAppFits} {
 		if err := step(st, g); err != nil {
 			return asAppError(g, err)
 		}
@@ -52,19 +52,20 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 }
 
 // asAppError rewords an error from the validation code that apps share with machines, so that the
-// error names the app.
+// error names the app or the share.
 func asAppError(g *argonv1.App, err error) error {
 	var coded *ops.Error
 	if !errors.As(err, &coded) {
 		return err
 	}
-	name := g.GetMeta().GetName()
-	return ops.WithMessage(coded, strings.Replace(coded.Error(), "machine "+name, "app "+name, 1))
+	is := resourceOf(g)
+	message := strings.Replace(coded.Error(), "machine "+is.Name, "app "+is.Name, 1)
+	return ops.WithMessage(coded, strings.Replace(message, "app "+is.Name, is.String(), 1))
 }
 
 func resolveAppImage(st *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
-	if c.GetBus() {
+	if c.GetBus() || record.IsShare(g) {
 		return nil
 	}
 	if c.GetImageId() == "" {

@@ -111,6 +111,9 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := planMachineApp(p, st, txn, m, req); err != nil {
 		return nil, nil, err
 	}
+	if err := planShares(st, txn, nil, m); err != nil {
+		return nil, nil, err
+	}
 	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, create an empty disk for installation from a CD
 		if disk, err = volumeops.PlanCreate(p, st, txn, volumeops.CreateOptions{Name: name, Size: req.GetDiskBytes(), Replicas: req.GetReplicas(), Image: req.GetImage(), Storage: req.GetStorage(), Machine: m.GetMeta().GetId()}); err != nil {
 			return nil, nil, err

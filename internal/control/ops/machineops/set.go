@@ -58,6 +58,9 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err := setDevices(p, st, txn, m, req); err != nil {
 		return nil, err
 	}
+	if err := planShares(st, txn, old, m); err != nil {
+		return nil, err
+	}
 	if err := volumeops.SetMachineReplicas(st, txn, m, req); err != nil {
 		return nil, err
 	}

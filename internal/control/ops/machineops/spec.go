@@ -73,6 +73,8 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		}
 	}
 	switch {
+	case record.IsFileServer(s):
+		return ops.Invalidf("machine %s: container.export applies only to shares", name)
 	case s.GetCpus() < minCPUs || s.GetCpus() > MaxCPUs:
 		return ops.Invalidf("machine %s: invalid vCPU count %d (want %d-%d)", name, s.GetCpus(), minCPUs, MaxCPUs)
 	case s.GetMemoryBytes()%ops.MiB != 0:

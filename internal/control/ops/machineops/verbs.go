@@ -146,6 +146,7 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 	ops.InheritLabels(m.GetMeta(), source.GetMeta())
 	m.Spec.VolumeIds, m.Spec.Ports = nil, nil
 	GuardSecrets(st, m.GetSpec(), txn)
+	GuardShares(st, m.GetSpec(), txn)
 	if req.GetStopped() {
 		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}

@@ -255,11 +255,14 @@ func CanReload(is, next *argonv1.MachineSpec) bool {
 	return SameRuntime(is, next)
 }
 
-// SameRuntime reports whether two specs differ only in fields that concern the cluster's
-// controller. Changing such fields does not affect a running instance.
+// SameRuntime reports whether two specs differ only in fields that can be changed without
+// restarting an instance.
 func SameRuntime(is, next *argonv1.MachineSpec) bool {
 	is = proto.CloneOf(is)
 	is.Rebalance, is.Priority, is.OnFailure = next.GetRebalance(), next.GetPriority(), next.GetOnFailure()
+	if record.IsFileServer(is) && record.IsFileServer(next) { // the agent sends changes to the running file server
+		is.Container.Export = next.GetContainer().GetExport()
+	}
 	return proto.Equal(is, next)
 }
 

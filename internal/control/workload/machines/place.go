@@ -35,6 +35,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		AntiAffinity: m.GetSpec().GetAntiAffinity(), Affinity: m.GetSpec().GetAffinity(), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
 		Level: requiredCPULevel(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
+		NFSServer: record.IsFileServer(m.GetSpec()), NFSClient: m.GetInstanceOf() != nil && len(m.GetSpec().GetShares()) > 0,
 	}
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())

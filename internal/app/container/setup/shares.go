@@ -1,0 +1,61 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/share/nfsmount"
+)
+
+// shareTimeout is how long a starting container retries to mount its shares. The agent starts the
+// container again after a failure.
+const shareTimeout = 15 * time.Second
+
+// placeShares mounts the container's shares at staging paths from which runc can bind them.
+func (k *creator) placeShares(all *mounts) error {
+	if len(k.spec.Shares) == 0 {
+		return nil
+	}
+	// The host name identifies the NFS client. A restarted instance has the same name, so the file
+	// server releases the locks of its predecessor at once.
+	if err := unix.Sethostname([]byte(cmp.Or(k.spec.Hostname, k.spec.ID))); err != nil {
+		return fmt.Errorf("set the NFS client's host name: %w", err)
+	}
+	if err := protectDevices(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), shareTimeout)
+	defer cancel()
+	for i, m := range k.spec.Shares {
+		dir := container.ShareDir(i)
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return err
+		}
+		if err := nfsmount.Mount(ctx, m, dir); err != nil {
+			return err
+		}
+		all.shares = append(all.shares, container.Mount{Source: dir, Target: m.Path})
+	}
+	return nil
+}
+
+// protectDevices covers /dev with a read-only copy. The root user of a container with shares owns
+// the host's device nodes, which runc binds into the container. On a read-only mount the devices
+// still work, but their owner and mode cannot be changed.
+func protectDevices() error {
+	tree, err := unix.OpenTree(unix.AT_FDCWD, "/dev", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+	if err == nil {
+		defer unix.Close(tree)
+		err = moveMount(tree, "/dev", &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+	}
+	if err != nil {
+		return fmt.Errorf("make /dev read-only: %w", err)
+	}
+	return nil
+}

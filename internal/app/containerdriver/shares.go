@@ -1,0 +1,138 @@
+package containerdriver
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/share/firewall"
+	"github.com/argon-cluster/argon/internal/share/nfsmount"
+)
+
+// A hard NFS mount waits forever for its server. This file ensures that an unreachable share
+// neither keeps a killed container alive nor delays the container's replacement.
+
+const (
+	// abortInterval is how often a container with shares is checked for having been killed.
+	abortInterval = 250 * time.Millisecond
+	// unmountTimeout is how long an exited container's NFS client may try to end its session.
+	unmountTimeout = 2 * time.Second
+)
+
+// shareMounts holds the namespaces of a shim whose container mounts shares. They cannot be opened
+// through /proc any more once the shim has been killed.
+type shareMounts struct {
+	pid             int
+	mounts, network *os.File
+}
+
+// hasShareMounts reports whether the container of the shim with this PID has mounted a share.
+func hasShareMounts(pid int) bool {
+	_, err := os.Lstat(fmt.Sprintf("/proc/%d/root%s", pid, container.SharesDir))
+	return err == nil
+}
+
+// openShareMounts opens a shim's namespaces. The caller must call release.
+func openShareMounts(pid int) (*shareMounts, error) {
+	mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", pid))
+	if err != nil {
+		return nil, fmt.Errorf("open the container's mount namespace: %w", err)
+	}
+	network, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open the container's network namespace: %w", err), mounts.Close())
+	}
+	return &shareMounts{pid: pid, mounts: mounts, network: network}, nil
+}
+
+// restrictToRoot keeps the container's ordinary users from connecting to the file servers.
+func (s *shareMounts) restrictToRoot() error {
+	if err := firewall.RestrictToRoot(int(s.network.Fd())); err != nil {
+		return fmt.Errorf("restrict the container's access to its shares: %w", err)
+	}
+	return nil
+}
+
+// abortOnceKilled fails the container's NFS requests from the time that its shim is killed, until
+// done is closed. Until the shim is killed, writes keep waiting for the share to return.
+func (s *shareMounts) abortOnceKilled(done <-chan struct{}) {
+	tick := time.NewTicker(abortInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-done:
+			return
+		case <-tick.C:
+		}
+		if _, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", s.pid)); err != nil {
+			onDisposableThread(s.abort)
+		}
+	}
+}
+
+// abort enters the shim's mount namespace, which it cannot leave, and aborts every share's
+// requests. It ignores errors, because the caller repeats it until the container is gone.
+func (s *shareMounts) abort() {
+	if unix.Unshare(unix.CLONE_FS) != nil || unix.Setns(int(s.mounts.Fd()), unix.CLONE_NEWNS) != nil {
+		return
+	}
+	entries, _ := os.ReadDir(container.SharesDir)
+	for _, e := range entries {
+		_ = nfsmount.Abort(filepath.Join(container.SharesDir, e.Name()))
+	}
+}
+
+// onDisposableThread calls f on a thread that exits afterwards. It avoids the main thread, which
+// never exits.
+func onDisposableThread(f func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // the runtime ends a thread whose goroutine exits while locked
+		if unix.Gettid() != unix.Getpid() {
+			f()
+			return
+		}
+		defer runtime.UnlockOSThread()
+		onDisposableThread(f)
+	}()
+	<-done
+}
+
+// release unmounts the shares of a container that has exited, and deletes its NICs. The NFS client
+// keeps the network namespace alive for as long as it retries, and the NICs would block the
+// creation of the next container's. release does nothing if s is nil.
+func (s *shareMounts) release() {
+	if s == nil {
+		return
+	}
+	defer s.network.Close()
+	unmounted := make(chan struct{})
+	go func() { // Nothing waits for this goroutine if the share is unreachable. The kernel's timeouts end it.
+		defer close(unmounted)
+		_ = s.mounts.Close()
+	}()
+	select {
+	case <-unmounted:
+	case <-time.After(unmountTimeout):
+	}
+	inside, err := netlink.NewHandleAt(netns.NsHandle(s.network.Fd()), unix.NETLINK_ROUTE)
+	if err != nil {
+		return // the NICs disappear with the namespace
+	}
+	defer inside.Close()
+	links, _ := inside.LinkList()
+	for _, l := range links {
+		if l.Type() == "veth" {
+			_ = inside.LinkDel(l)
+		}
+	}
+}

@@ -1,0 +1,79 @@
+package share
+
+import (
+	"cmp"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/app"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/share"
+)
+
+type column = output.Column[*argonv1.ShareView]
+
+func text(name string, value func(*argonv1.ShareView) string) column {
+	return column{Name: name, Value: func(v *argonv1.ShareView) output.Cell { return output.Plain(value(v)) }}
+}
+
+var columns = []column{
+	text("name", func(v *argonv1.ShareView) string { return v.GetMeta().GetName() }),
+	{Name: "state", Value: func(v *argonv1.ShareView) output.Cell {
+		if v.GetFileServer() == nil {
+			return output.Plain("pending")
+		}
+		return app.InstanceSummary(v.GetFileServer())
+	}},
+	text("server", func(v *argonv1.ShareView) string { return v.GetFileServer().GetServerName() }),
+	text("address", func(v *argonv1.ShareView) string { return strings.Join(v.GetAddresses(), ",") }),
+	text("size", func(v *argonv1.ShareView) string { return output.Bytes(v.GetSpec().GetSizeBytes()) }),
+	{Name: "used", Value: func(v *argonv1.ShareView) output.Cell {
+		if v.GetUsage() == nil {
+			return output.Plain("")
+		}
+		return output.Usage(v.GetUsage().GetUsedBytes(), v.GetUsage().GetTotalBytes())
+	}},
+	{Name: "problem", Value: func(v *argonv1.ShareView) output.Cell {
+		return output.Cell{Text: v.GetProblem(), Color: output.Yellow}
+	}},
+}
+
+// details are the additional fields of "argon share show".
+var details = []column{
+	text("network", (*argonv1.ShareView).GetNetwork),
+	text("volume", (*argonv1.ShareView).GetVolume),
+	{Name: "replicas", Value: func(v *argonv1.ShareView) output.Cell { return output.Number(v.GetSpec().GetReplicas()) }},
+	text("memory", func(v *argonv1.ShareView) string { return output.Bytes(v.GetSpec().GetMemoryBytes()) }),
+	text("root squash", func(v *argonv1.ShareView) string { return strconv.FormatBool(v.GetSpec().GetExport().GetRootSquash()) }),
+	text("read-only", func(v *argonv1.ShareView) string { return strconv.FormatBool(v.GetSpec().GetExport().GetReadOnly()) }),
+	text("workloads", func(v *argonv1.ShareView) string { return strings.Join(v.GetUsers(), ", ") }),
+	text("allowed", func(v *argonv1.ShareView) string {
+		var all []string
+		for _, g := range v.GetSpec().GetExport().GetAllow() {
+			if g.GetReadOnly() {
+				all = append(all, g.GetCidr()+" (read-only)")
+			} else {
+				all = append(all, g.GetCidr())
+			}
+		}
+		return strings.Join(all, ", ")
+	}),
+	text("snapshots", func(v *argonv1.ShareView) string { return strings.Join(v.GetSnapshots(), ", ") }),
+	text("labels", func(v *argonv1.ShareView) string { return output.Labels(v.GetMeta().GetLabels()) }),
+	{Name: "deletion protection", Value: func(v *argonv1.ShareView) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
+	text("fstab", func(v *argonv1.ShareView) string { return fstabEntry(v, v.GetAddresses()) }),
+	text("fstab outside", func(v *argonv1.ShareView) string { return fstabEntry(v, v.GetFloatingIps()) }),
+}
+
+// fstabEntry returns the line that mounts a share from the first of the addresses, or "" if there
+// is no address.
+func fstabEntry(v *argonv1.ShareView, addresses []string) string {
+	address, err := netip.ParseAddr(cmp.Or(addresses...))
+	if err != nil {
+		return ""
+	}
+	m := share.Mount{Address: address, Path: "/mnt/" + v.GetMeta().GetName(), ReadOnly: v.GetSpec().GetExport().GetReadOnly()}
+	return strings.Join(m.FstabFields(), " ")
+}

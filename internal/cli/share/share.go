@@ -1,0 +1,217 @@
+// Package share implements "argon share", which manages shared file systems. It parses arguments
+// and prints results. Validation belongs in control/ops/shareops.
+package share
+
+import (
+	"context"
+	"log/slog"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/app/services"
+	"github.com/argon-cluster/argon/internal/cli/app"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/snapshot"
+	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/share/fileserver"
+)
+
+// NewCommand returns the "argon share" command.
+func NewCommand(sess *session.Session) *cobra.Command {
+	cmd := command.Group("share", "Manage shared file systems",
+		`  argon share create home --size 100GiB
+  argon app run web --image nginx --instances 3 --share home:/var/www
+  argon machine create dev --image debian --share home:/home`,
+		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), resizeCommand(sess), snapshotCommand(sess),
+		allowCommand(sess), denyCommand(sess), removeCommand(sess), serveCommand(sess))
+	cmd.Long = `A share is a replicated file system that many apps and machines can mount at
+once, over NFS. If its server fails, the share restarts on another server at the
+same address, and its clients continue after a pause.
+
+A share's file server is a singleton app with the share's name: use "argon app"
+to read its logs, or to stop, start or restart it.`
+	return cmd
+}
+
+func createCommand(sess *session.Session) *cobra.Command {
+	spec := &argonv1.ShareSpec{Export: &argonv1.ShareExport{}}
+	req := &argonv1.CreateShareRequest{Spec: spec}
+	size, memory := cliflag.DiskSize(), cliflag.MemorySize(0)
+	var from string
+	var wait cliflag.Wait
+	cmd := &cobra.Command{
+		Use: "create NAME", Short: "Create a share",
+		Long: `Creates a share and its volume, share-NAME. If that volume exists, the share
+serves it. No client has access until a workload mounts the share with --share,
+or "argon share allow" grants it.
+
+With --snapshot, the share is a clone of another share's snapshot. Add
+--read-only to browse the snapshot or to restore single files from it.`,
+		Example: `  argon share create home --size 100GiB --replicas 3
+  argon share create home-monday --snapshot home/monday --read-only`,
+		Args: command.Takes("NAME"),
+	}
+	f, flags := cliflag.AddFormat(cmd), cmd.Flags()
+	wait.Add(cmd)
+	flags.Var(&size, "size", "size of the share; a plain number means GiB (default 10GiB)")
+	flags.Uint32Var(&spec.Replicas, "replicas", 0, "store `N` replicas of the share: 1, 2 or 3 (default 2)")
+	flags.StringVar(&spec.NetworkId, "network", "", "`NETWORK` in which the share has its address (default: the network \"default\")")
+	flags.Var(&memory, "memory", "memory limit of the file server, including its page cache (default 512MiB)")
+	flags.StringVar(&from, "snapshot", "", "clone the snapshot `SHARE/SNAPSHOT`")
+	addExportFlags(cmd, spec.GetExport())
+	cliflag.AddLabels(cmd, &req.Labels)
+	cliflag.AddProtection(cmd, &req.DeletionProtection)
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		req.SnapshotShare, req.Snapshot, _ = strings.Cut(from, "/")
+		if from != "" && (req.GetSnapshotShare() == "" || req.GetSnapshot() == "") {
+			return command.Usagef(cmd, "invalid --snapshot %q (want SHARE/SNAPSHOT, such as home/monday)", from)
+		}
+		return checkNonZero(cmd, map[string]uint64{"size": size.Bytes, "memory": memory.Bytes, "replicas": uint64(spec.GetReplicas())})
+	}
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		req.Name, spec.SizeBytes, spec.MemoryBytes = args[0], size.Bytes, memory.Bytes
+		if _, err := session.CallWithProgress(ctx, sess, "creating share "+req.GetName(), c.Shares.CreateShare, req); err != nil {
+			return err
+		}
+		return awaitAndPrint(ctx, sess, c, req.GetName(), wait, *f)
+	})
+	return cmd
+}
+
+func addExportFlags(cmd *cobra.Command, to *argonv1.ShareExport) {
+	cmd.Flags().BoolVar(&to.RootSquash, "root-squash", false, "treat the root user of every client as user 65534 (nobody)")
+	cmd.Flags().BoolVar(&to.ReadOnly, "read-only", false, "refuse writes from all clients")
+}
+
+// checkNonZero rejects a flag that was set to zero, which the API would treat as unset.
+func checkNonZero(cmd *cobra.Command, values map[string]uint64) error {
+	for flag, value := range values {
+		if value == 0 && cmd.Flags().Changed(flag) {
+			return command.Usagef(cmd, "--%s must be greater than zero", flag)
+		}
+	}
+	return nil
+}
+
+// awaitAndPrint waits until a share's file server is in its desired state, and prints the share.
+func awaitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format) error {
+	if _, err := app.Follow(ctx, sess, c, name, 0, wait); err != nil {
+		return err
+	}
+	return printShare(ctx, sess, c, name, f)
+}
+
+func printShare(ctx context.Context, sess *session.Session, c *client.Client, name string, f output.Format) error {
+	v, err := get(ctx, c, name)
+	if err != nil {
+		return err
+	}
+	return output.PrintOne(sess.Out, f, v, columns)
+}
+
+func listCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List shares", Example: "  argon share ls", Args: command.NoArgs}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		all, err := list(ctx, c)
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *f, all, columns)
+	})
+	return cmd
+}
+
+func showCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "show NAME", Short: "Show a share, its clients and its fstab entry", Example: "  argon share show home",
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, names),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		v, err := get(ctx, c, args[0])
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, v, columns, details)
+	})
+	return cmd
+}
+
+func snapshotCommand(sess *session.Session) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "snapshot NAME SNAPSHOT", Short: "Take a snapshot of a share",
+		Long: `Takes a crash-consistent snapshot of the share's volume. It contains all data
+that clients had synced or closed. Browse it with "argon share create --snapshot",
+and list or remove it with "argon snapshot".`,
+		Example: "  argon share snapshot home monday",
+		Args:    command.Takes("NAME", "SNAPSHOT"), ValidArgsFunction: completion.Args(sess, names),
+	}
+	f := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		v, err := get(ctx, c, args[0])
+		if err != nil {
+			return err
+		}
+		return snapshot.Take(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Volume: v.GetVolume(), Name: args[1]})
+	})
+	return cmd
+}
+
+func removeCommand(sess *session.Session) *cobra.Command {
+	var yes confirm.Flag
+	cmd := &cobra.Command{
+		Use: "rm NAME...", Short: "Remove shares and all their files",
+		Long: `Removes shares, with their files and snapshots. A share cannot be removed while
+an app or a machine has access to it. Hosts that mount it through an allowed
+CIDR are not checked: unmount it there first.`,
+		Example: "  argon share rm home",
+		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, names),
+	}
+	yes.Add(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return sess.ForEach(args, "share %s removed", func(name string) error {
+			return confirm.Remove(ctx, sess, yes, "share", name, func(accepted []string) error {
+				_, err := session.CallWithProgress(ctx, sess, "removing share "+name, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{Name: name, AcceptedLosses: accepted})
+				return err
+			})
+		})
+	})
+	return cmd
+}
+
+// serveCommand returns the hidden command that is executed inside the container of a file server.
+func serveCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use: "serve", Short: "Run the file server of a share", Example: "  argon share serve", Hidden: true, Args: command.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return fileserver.Run(cmd.Context(), fileserver.Options{
+				Socket: filepath.Join(services.Dir, share.SocketName), Output: sess.Err, Log: slog.New(slog.NewTextHandler(sess.Err, nil)),
+			})
+		},
+	}
+}
+
+func get(ctx context.Context, c *client.Client, name string) (*argonv1.ShareView, error) {
+	res, err := client.Call(ctx, c.Shares.GetShare, &argonv1.GetShareRequest{Name: name})
+	return res.GetShare(), err
+}
+
+func list(ctx context.Context, c *client.Client) ([]*argonv1.ShareView, error) {
+	return query.Collect(client.All(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{}, (*argonv1.ListSharesResponse).GetShares))
+}
+
+func names(ctx context.Context, c *client.Client) ([]string, error) {
+	all, err := list(ctx, c)
+	return completion.RecordNames(all, func(v *argonv1.ShareView) *argonv1.ShareView { return v }), err
+}

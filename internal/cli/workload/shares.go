@@ -1,0 +1,46 @@
+package workload
+
+import (
+	"fmt"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// ParseShares parses --share values of the form NAME:PATH[,ro|,rw]. Docker's form, with a colon
+// before the mode, is accepted too.
+func ParseShares(specs []string) (list []*argonv1.ShareMount, err error) {
+	for _, spec := range specs {
+		name, path, _ := strings.Cut(spec, ":")
+		mode := "rw"
+		if i := strings.IndexAny(path, ",:"); i >= 0 {
+			path, mode = path[:i], path[i+1:]
+		}
+		switch {
+		case name == "" || path == "":
+			return nil, fmt.Errorf("invalid --share %q (want NAME:PATH[,ro], such as home:/home)", spec)
+		case mode != "ro" && mode != "rw":
+			return nil, fmt.Errorf("--share %q: unknown option %q (want ro or rw)", spec, mode)
+		}
+		for _, earlier := range list {
+			if earlier.GetPath() == path {
+				return nil, fmt.Errorf("--share %q: mount path %s is given twice", spec, path)
+			}
+		}
+		list = append(list, &argonv1.ShareMount{Name: name, Path: path, ReadOnly: mode == "ro"})
+	}
+	return list, nil
+}
+
+// FormatShares formats share mounts in the syntax of --share.
+func FormatShares(list []*argonv1.ShareMount) string {
+	var all []string
+	for _, m := range list {
+		text := strings.TrimSuffix(m.GetName()+":"+m.GetPath(), ":")
+		if m.GetReadOnly() {
+			text += ",ro"
+		}
+		all = append(all, text)
+	}
+	return strings.Join(all, " ")
+}

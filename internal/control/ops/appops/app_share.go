@@ -1,0 +1,50 @@
+package appops
+
+import (
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+)
+
+// A share is stored as an app. Its file server has privileges that no other container has, so only
+// package shareops may write its spec.
+
+// resourceOf returns the kind and the name by which users know an app record.
+func resourceOf(g *argonv1.App) ops.Resource {
+	if record.IsShare(g) {
+		return ops.Resource{Kind: "share", Name: g.GetMeta().GetName()}
+	}
+	return ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+}
+
+// checkNotShare returns an error if an app record belongs to a share.
+func checkNotShare(g *argonv1.App) error {
+	if !record.IsShare(g) {
+		return nil
+	}
+	return ops.Errorf(ops.ReasonUnsuitable, "%s is a share, and this operation applies only to apps", g.GetMeta().GetName()).
+		Suggest(ops.Remedy(ops.ActionReadHelp, "share", ""))
+}
+
+// checkNotFileServer returns an error if a requested spec would make an app a file server.
+func checkNotFileServer(name string, s *argonv1.AppSpec) error {
+	if record.IsFileServer(s.GetTemplate()) {
+		return ops.Invalidf("app %s: container.export applies only to shares", name)
+	}
+	return nil
+}
+
+// checkAppShares validates the shares that an app mounts.
+func checkAppShares(st *catalog.State, g *argonv1.App) error {
+	s := g.GetSpec().GetTemplate()
+	var taken []string
+	for _, v := range g.GetSpec().GetVolumes() {
+		taken = append(taken, v.GetPath())
+	}
+	for _, use := range s.GetContainer().GetSecrets() {
+		taken = append(taken, use.GetPath())
+	}
+	return machineops.CheckShares(st, resourceOf(g), s, taken)
+}

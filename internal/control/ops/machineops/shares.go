@@ -1,0 +1,92 @@
+package machineops
+
+import (
+	"path"
+	"regexp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/image/seed"
+)
+
+// maxShareMounts limits the number of share mounts of a workload.
+const maxShareMounts = 16
+
+// validSharePath matches the mount paths that need no quoting in fstab(5).
+var validSharePath = regexp.MustCompile(`^(/[A-Za-z0-9_.@+=-]+)+$`)
+
+// CheckShares validates the share mounts in a spec whose networks are resolved, and cleans their
+// paths. The "taken" argument lists the paths that the workload's other mounts use.
+func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, taken []string) error {
+	if len(s.GetShares()) > maxShareMounts {
+		return ops.Invalidf("%s: too many shares: %d (limit %d)", is, len(s.GetShares()), maxShareMounts)
+	}
+	for _, use := range s.GetShares() {
+		g := shares.Named(st, use.GetName())
+		network := shares.NetworkID(g.GetSpec().GetTemplate())
+		switch {
+		case g == nil:
+			return ops.Errorf(ops.ReasonNotFound, "%s: share %q does not exist", is, use.GetName()).
+				Suggest(ops.Remedy(ops.ActionCreate, "share", use.GetName()))
+		case g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
+			return ops.Errorf(ops.ReasonBeingRemoved, "%s: share %s is being removed", is, use.GetName())
+		case !slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }):
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
+				is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
+		case use.GetPath() == "" && is.Kind == "machine":
+			continue
+		}
+		at := path.Clean(use.GetPath())
+		switch {
+		case !validSharePath.MatchString(at) || len(at) > 255:
+			return ops.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, of letters, digits and _.@+=-)", is, use.GetName(), use.GetPath())
+		case slices.Contains(taken, at):
+			return ops.Invalidf("%s: share %s: mount path %s is already in use", is, use.GetName(), at)
+		}
+		use.Path, taken = at, append(taken, at)
+	}
+	return nil
+}
+
+// GuardShares makes the transaction conflict if a share that the spec uses is removed concurrently.
+func GuardShares(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
+	held := map[string]bool{}
+	for _, use := range s.GetShares() {
+		if g := shares.Named(st, use.GetName()); g != nil && !held[use.GetName()] {
+			txn.Put(proto.CloneOf(g))
+			held[use.GetName()] = true
+		}
+	}
+}
+
+// planShares validates the shares of a machine that is created or changed. old is nil for a new
+// machine.
+func planShares(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+	is, s := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, m.GetSpec()
+	if err := CheckShares(st, is, s, nil); err != nil {
+		return err
+	}
+	for _, use := range s.GetShares() {
+		mounted := func(had *argonv1.ShareMount) bool { return had.GetName() == use.GetName() && had.GetPath() == use.GetPath() }
+		switch {
+		case use.GetPath() == "":
+		case old != nil && !slices.ContainsFunc(old.GetSpec().GetShares(), mounted):
+			return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and cloud-init mounts shares only at the first boot: grant access to share %s without a path, and mount it in the guest", is, use.GetName())
+		case s.GetContainer() != nil:
+			return ops.Errorf(ops.ReasonUnsuitable, "%s is built from a container image and cannot mount share %s: run the image as an app", is, use.GetName())
+		case seed.SetsMounts(s.GetCloudInit().GetUserData()):
+			return ops.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: grant access without a path, and list the share in the user data", is, use.GetName())
+		case s.GetCloudInit() == nil && old == nil:
+			s.CloudInit = &argonv1.CloudInit{Revision: 1}
+		}
+	}
+	if old == nil || !slices.EqualFunc(old.GetSpec().GetShares(), s.GetShares(), func(a, b *argonv1.ShareMount) bool { return proto.Equal(a, b) }) {
+		GuardShares(st, s, txn)
+	}
+	return nil
+}

@@ -1,0 +1,114 @@
+package shareops
+
+import (
+	"cmp"
+	"net/netip"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share"
+)
+
+const (
+	// minSize is the smallest file system that mkfs.xfs creates.
+	minSize                  = 300 * ops.MiB
+	minMemory, defaultMemory = 256 * ops.MiB, 512 * ops.MiB
+	maxGrants                = 100
+	// maxIPv6Bits is the longest IPv6 prefix, other than a single address, that Ganesha parses.
+	maxIPv6Bits = 99
+	// layerBytes is the size of the file server's writable layer, which holds only its configuration.
+	layerBytes = 64 * ops.MiB
+)
+
+// checkName validates the name of a new share.
+func checkName(name string) error {
+	if err := ops.CheckName(kind, name); err != nil {
+		return err
+	}
+	if ops.CheckName("volume", shares.VolumeName(name)) != nil {
+		return ops.Invalidf("share name %q is too long to form the name of its volume, %s", name, shares.VolumeName(name))
+	}
+	return nil
+}
+
+// merge returns a copy of base in which the fields that change sets are replaced.
+func merge(base, change *argonv1.ShareSpec) *argonv1.ShareSpec {
+	return &argonv1.ShareSpec{
+		SizeBytes: cmp.Or(change.GetSizeBytes(), base.GetSizeBytes()), Replicas: cmp.Or(change.GetReplicas(), base.GetReplicas()),
+		NetworkId: cmp.Or(change.GetNetworkId(), base.GetNetworkId()), MemoryBytes: cmp.Or(change.GetMemoryBytes(), base.GetMemoryBytes()),
+		Export: proto.CloneOf(cmp.Or(change.GetExport(), base.GetExport())),
+	}
+}
+
+// checkSpec validates the parts of a spec that the validation of apps and volumes does not cover.
+func checkSpec(name string, s *argonv1.ShareSpec) error {
+	grants := s.GetExport().GetAllow()
+	switch {
+	case s.GetSizeBytes() != 0 && s.GetSizeBytes() < minSize:
+		return ops.Invalidf("share %s: size %s is too small (want at least %s)", name, humanize.IBytes(s.GetSizeBytes()), humanize.IBytes(minSize))
+	case s.GetMemoryBytes() < minMemory:
+		return ops.Invalidf("share %s: memory limit %s is too small (want at least %s)", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory))
+	case len(grants) > maxGrants:
+		return ops.Invalidf("share %s: too many allowed CIDRs: %d (limit %d)", name, len(grants), maxGrants)
+	}
+	seen := map[netip.Prefix]bool{}
+	for _, grant := range grants {
+		p, err := shares.ParseCIDR(grant.GetCidr())
+		switch {
+		case err != nil:
+			return ops.Invalidf("share %s: %w", name, err)
+		case p.Bits() > maxIPv6Bits && !p.IsSingleIP():
+			return ops.Invalidf("share %s: unsupported CIDR %s (want a prefix length of at most %d, or a single address)", name, p, maxIPv6Bits)
+		case seen[p]:
+			return ops.Invalidf("share %s: %s is allowed twice", name, p)
+		}
+		seen[p] = true
+	}
+	return nil
+}
+
+// checkChange returns an error if a share cannot be changed from one spec to another.
+func checkChange(st *catalog.State, name string, from, to *argonv1.ShareSpec) error {
+	switch {
+	case networkops.NetworkID(st, to.GetNetworkId()) != from.GetNetworkId():
+		return ops.Errorf(ops.ReasonUnsuitable, "share %s cannot move to another network, because its clients know its address", name)
+	case to.GetSizeBytes() < from.GetSizeBytes():
+		return ops.Invalidf("share %s cannot shrink from %s to %s", name, humanize.IBytes(from.GetSizeBytes()), humanize.IBytes(to.GetSizeBytes()))
+	}
+	return nil
+}
+
+// appSpec returns the spec of the app that serves a share. The file server has a high priority, so
+// that it starts before its clients and stops after them. It is not rebalanced, because
+// every move stalls all of its clients.
+func appSpec(name string, s *argonv1.ShareSpec) *argonv1.AppSpec {
+	template := &argonv1.MachineSpec{
+		MemoryBytes: s.GetMemoryBytes(), Priority: argonv1.Priority_PRIORITY_HIGH, Rebalance: argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER,
+		Container: &argonv1.Container{Export: s.GetExport(), WritableLayerBytes: layerBytes, Health: &argonv1.HealthCheck{Port: share.Port}},
+	}
+	if s.GetNetworkId() != "" {
+		template.Networks = []*argonv1.NetworkInterface{{NetworkId: s.GetNetworkId()}}
+	}
+	return &argonv1.AppSpec{
+		Singleton: true, Instances: 1, Template: template,
+		Volumes: []*argonv1.AppVolume{{
+			Name: shares.VolumeName(name), Path: share.VolumeDir, FileSystem: "xfs", SizeBytes: s.GetSizeBytes(), Replicas: s.GetReplicas(),
+		}},
+	}
+}
+
+// specOf is the inverse of appSpec. It also reflects changes that were made to the volume directly.
+func specOf(st *catalog.State, g *argonv1.App) *argonv1.ShareSpec {
+	template, want := g.GetSpec().GetTemplate(), g.GetSpec().GetVolumes()[0]
+	v := catalog.Named(&st.Volumes, want.GetName())
+	return &argonv1.ShareSpec{
+		SizeBytes: max(want.GetSizeBytes(), v.GetSizeBytes(), v.GetDesiredSizeBytes()), Replicas: cmp.Or(v.GetDesiredReplicas(), want.GetReplicas()),
+		NetworkId: shares.NetworkID(template), MemoryBytes: template.GetMemoryBytes(), Export: template.GetContainer().GetExport(),
+	}
+}

@@ -1,0 +1,41 @@
+package shareops
+
+import (
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
+)
+
+func viewNamed(st *catalog.State, name string) (*argonv1.ShareView, error) {
+	g := shares.Named(st, name)
+	if g == nil {
+		return nil, ops.NotFound(kind, name)
+	}
+	return view(st, g), nil
+}
+
+// view returns the API form of a share, given its app record.
+func view(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
+	name, spec := g.GetMeta().GetName(), specOf(st, g)
+	v := &argonv1.ShareView{
+		Meta: g.GetMeta(), Spec: spec, Volume: shares.VolumeName(name), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),
+		Users: shares.Users(st, name), Problem: g.GetProblem(),
+	}
+	for _, s := range catalog.Named(&st.Volumes, v.GetVolume()).GetSnapshots() {
+		if !s.GetRemoving() && s.GetTemporaryFor() == nil {
+			v.Snapshots = append(v.Snapshots, s.GetName())
+		}
+	}
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		v.FileServer, v.Usage = apiview.Machine(st, m), shares.Usage(st, m)
+		for _, a := range shares.Addresses(m, spec.GetNetworkId()) {
+			v.Addresses = append(v.Addresses, a.String())
+		}
+		for ip := range st.FloatingIPsOf(m.GetMeta().GetId()) {
+			v.FloatingIps = append(v.FloatingIps, ip.GetSpec().GetIps()...)
+		}
+	}
+	return v
+}

@@ -1,0 +1,143 @@
+// Package shares derives the addresses, clients and usage of shares from catalog records.
+//
+// It contains pure functions, and uses no I/O or clocks. A share is stored as a singleton app, so
+// its lifecycle is in packages apps and workload. Serving and mounting belong in internal/share.
+package shares
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/share"
+)
+
+// VolumeName returns the name of a share's volume.
+func VolumeName(name string) string { return "share-" + name }
+
+// Named returns the app record of the named share, or nil if there is no such share.
+func Named(st *catalog.State, name string) *argonv1.App {
+	if g := catalog.Named(&st.Apps, name); record.IsShare(g) {
+		return g
+	}
+	return nil
+}
+
+// NetworkID returns the ID of the network that a file server with this spec is in.
+func NetworkID(s *argonv1.MachineSpec) string {
+	for _, n := range s.GetNetworks() {
+		return n.GetNetworkId()
+	}
+	return ""
+}
+
+// Addresses returns a workload's IP addresses in a network, with IPv4 addresses first.
+func Addresses(m *argonv1.Machine, networkID string) (list []netip.Addr) {
+	for _, n := range m.GetSpec().GetNetworks() {
+		for _, text := range n.GetAddresses() {
+			if a, err := netip.ParseAddr(text); err == nil && n.GetNetworkId() == networkID {
+				list = append(list, a)
+			}
+		}
+	}
+	slices.SortFunc(list, netip.Addr.Compare)
+	return list
+}
+
+// Mounts returns the shares that a workload mounts. It fails if a share has no address yet. It
+// works on a partial view, which has a summary of every workload in the same network.
+func Mounts(st *catalog.State, m *argonv1.Machine) (list []share.Mount, err error) {
+	for _, use := range m.GetSpec().GetShares() {
+		if use.GetPath() == "" {
+			continue
+		}
+		server := catalog.Named(&st.Machines, use.GetName())
+		addresses := Addresses(server, NetworkID(server.GetSpec()))
+		if server.GetInstanceOf() == nil || len(addresses) == 0 {
+			return nil, fmt.Errorf("share %s has no file server", use.GetName())
+		}
+		list = append(list, share.Mount{Name: use.GetName(), Address: addresses[0], Path: use.GetPath(), ReadOnly: use.GetReadOnly()})
+	}
+	return list, nil
+}
+
+// ParseCIDR parses a grant's CIDR or single IP address.
+func ParseCIDR(text string) (netip.Prefix, error) {
+	p, err := netip.ParsePrefix(text)
+	if a, addrErr := netip.ParseAddr(text); addrErr == nil && a.Zone() == "" {
+		p, err = netip.PrefixFrom(a, a.BitLen()), nil
+	}
+	switch {
+	case err != nil || p.Addr().Is4In6():
+		return netip.Prefix{}, fmt.Errorf("invalid client %.50q (want an IP address or a CIDR such as 192.0.2.0/24)", text)
+	case p != p.Masked():
+		return netip.Prefix{}, fmt.Errorf("CIDR %s has host bits set: use %s for the subnet or %s for the host", p, p.Masked(), p.Addr())
+	}
+	return p, nil
+}
+
+// Export returns the clients that a share's file server must serve. The cost is linear in their
+// number.
+func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
+	name, settings := fileServer.GetMeta().GetName(), fileServer.GetSpec().GetContainer().GetExport()
+	e := share.Export{ServerID: fileServer.GetAssignment().GetServerId(), RootSquash: settings.GetRootSquash()}
+	for m := range st.MachinesSharing(name) {
+		writes := slices.ContainsFunc(m.GetSpec().GetShares(), func(use *argonv1.ShareMount) bool { return use.GetName() == name && !use.GetReadOnly() })
+		for _, a := range Addresses(m, NetworkID(fileServer.GetSpec())) {
+			e.Clients = append(e.Clients, share.Client{
+				Prefix: netip.PrefixFrom(a, a.BitLen()), ReadOnly: !writes || settings.GetReadOnly(), Workload: true, ServerID: m.GetAssignment().GetServerId(),
+			})
+		}
+	}
+	for _, grant := range settings.GetAllow() {
+		if p, err := ParseCIDR(grant.GetCidr()); err == nil {
+			e.Clients = append(e.Clients, share.Client{Prefix: p, ReadOnly: grant.GetReadOnly() || settings.GetReadOnly()})
+		}
+	}
+	// The sort is stable, so a workload's own entry precedes a grant for the same address.
+	slices.SortStableFunc(e.Clients, func(a, b share.Client) int {
+		return cmp.Or(cmp.Compare(b.Prefix.Bits(), a.Prefix.Bits()), a.Prefix.Addr().Compare(b.Prefix.Addr()))
+	})
+	e.Clients = slices.CompactFunc(e.Clients, func(a, b share.Client) bool { return a.Prefix == b.Prefix })
+	return e
+}
+
+// Users returns the sorted names of the apps and machines that have access to a share, such as
+// "app web". It includes an app whose old instances still mount the share during an update.
+func Users(st *catalog.State, name string) (users []string) {
+	for g := range st.AppsSharing(name) {
+		users = append(users, "app "+g.GetMeta().GetName())
+	}
+	for m := range st.MachinesSharing(name) {
+		if of := m.GetInstanceOf(); of != nil {
+			users = append(users, "app "+of.GetApp())
+		} else {
+			users = append(users, "machine "+m.GetMeta().GetName())
+		}
+	}
+	slices.Sort(users)
+	return slices.Compact(users)
+}
+
+// Usage returns the last reported usage of a share, or nil if there is none. Only the report of the
+// server that runs the file server counts.
+func Usage(st *catalog.State, fileServer *argonv1.Machine) *argonv1.ShareUsage {
+	for _, u := range st.Usage.Get(fileServer.GetAssignment().GetServerId()).GetShares() {
+		if u.GetName() == fileServer.GetMeta().GetName() {
+			return u
+		}
+	}
+	return nil
+}
+
+// warnPercent is the usage at which a share is reported as almost full.
+const warnPercent = 90
+
+// AlmostFull reports whether a share's usage deserves a warning.
+func AlmostFull(u *argonv1.ShareUsage) bool {
+	return u.GetTotalBytes() > 0 && u.GetUsedBytes() >= u.GetTotalBytes()/100*warnPercent
+}

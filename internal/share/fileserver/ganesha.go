@@ -1,0 +1,179 @@
+package fileserver
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/share"
+)
+
+const (
+	ganeshaPath = "/usr/bin/ganesha.nfsd"
+	configPath  = "/etc/ganesha.conf"
+
+	// leaseSeconds is the NFS lease time. A client that is silent for longer loses its locks. Linux
+	// clients also derive their TCP timeout from it, so it bounds how late they notice a failover.
+	leaseSeconds = 6
+	// graceSeconds is how long a restarted Ganesha waits for clients to reclaim their locks. The
+	// grace period ends earlier once every recorded client has done so, so a generous value costs
+	// time only if a client has disappeared.
+	graceSeconds = 20
+	// cacheEntries bounds Ganesha's metadata cache, and with it Ganesha's memory.
+	cacheEntries = 25_000
+)
+
+// Available reports whether NFS-Ganesha, its VFS backend and mkfs.xfs are installed on this host.
+func Available() bool {
+	_, err := os.Stat(ganeshaPath)
+	if err == nil {
+		_, err = exec.LookPath("mkfs.xfs")
+	}
+	return err == nil && pluginDir() != ""
+}
+
+// pluginDir returns the directory that holds Ganesha's VFS backend, or "" if it is not installed.
+func pluginDir() string {
+	for _, pattern := range []string{"/usr/lib/*/ganesha", "/usr/lib*/ganesha"} {
+		if found, _ := filepath.Glob(pattern + "/libfsalvfs.so"); len(found) > 0 {
+			return filepath.Dir(found[0])
+		}
+	}
+	return ""
+}
+
+// HostPaths returns the host's files and directories that Ganesha needs in its container.
+func HostPaths() (paths []string) {
+	for _, p := range []string{"/usr", "/lib", "/lib64", "/etc/netconfig"} {
+		if _, err := os.Stat(p); err == nil {
+			paths = append(paths, p)
+		}
+	}
+	return paths
+}
+
+// ganeshaConfig returns the contents of Ganesha's configuration file; see ganesha-config(8).
+func ganeshaConfig(e share.Export) string {
+	squash := "No_Root_Squash"
+	if e.RootSquash {
+		squash = "Root_Squash"
+	}
+	var clients strings.Builder
+	for _, c := range e.Clients {
+		access := "RW"
+		if c.ReadOnly {
+			access = "RO"
+		}
+		fmt.Fprintf(&clients, "\tCLIENT { Clients = %s; Access_Type = %s; }\n", ganeshaPrefix(c.Prefix), access)
+	}
+	return fmt.Sprintf(configTemplate, share.Port, pluginDir(), leaseSeconds, graceSeconds, path.Join(share.VolumeDir, recoveryDir),
+		cacheEntries, path.Join(share.VolumeDir, exportDir), squash, clients.String())
+}
+
+// ganeshaPrefix formats a prefix for a CLIENT block. Ganesha's parser rejects a prefix length of
+// zero, and IPv6 prefix lengths of three digits, so such prefixes are written in another way.
+func ganeshaPrefix(p netip.Prefix) string {
+	switch {
+	case p.IsSingleIP():
+		return p.Addr().String()
+	case p.Bits() == 0 && p.Addr().Is4():
+		return "0.0.0.0/1, 128.0.0.0/1"
+	case p.Bits() == 0:
+		return "::/1, 8000::/1"
+	}
+	return p.String()
+}
+
+// In configTemplate, PrivilegedPort keeps a client's ordinary users from claiming another user's
+// ID. Disabling NLM lets the grace period end early.
+const configTemplate = `NFS_CORE_PARAM {
+	NFS_Port = %d;
+	Plugins_Dir = "%s";
+	Protocols = 4;
+	Enable_NLM = false;
+	Enable_RQUOTA = false;
+	Enable_UDP = false;
+	Clustered = false;
+	RPC_Ioq_ThrdMax = 64;
+}
+NFSV4 {
+	Minor_Versions = 1, 2;
+	Lease_Lifetime = %d;
+	Grace_Period = %d;
+	RecoveryBackend = fs;
+	RecoveryRoot = "%s";
+	Only_Numeric_Owners = true;
+	UseGetpwnam = true;
+}
+NFS_KRB5 { Active_krb5 = false; }
+MDCACHE { Entries_HWMark = %d; Chunks_HWMark = 500; LRU_Run_Interval = 10; }
+LOG { Default_Log_Level = WARN; Components { STATE = EVENT; DBUS = FATAL; } }
+EXPORT {
+	Export_Id = 1;
+	Path = "%s";
+	Pseudo = "/";
+	Protocols = 4;
+	Transports = TCP;
+	SecType = sys;
+	PrivilegedPort = true;
+	Access_Type = None;
+	Squash = %s;
+	Anonymous_Uid = 65534;
+	Anonymous_Gid = 65534;
+	FSAL { Name = VFS; }
+%s}
+`
+
+// ganesha is a running NFS-Ganesha process.
+type ganesha struct {
+	cmd *exec.Cmd
+	// exited is closed when the process has exited.
+	exited chan struct{}
+}
+
+// startGanesha starts Ganesha with the configuration at configPath. The caller must call kill.
+func startGanesha(output io.Writer) (*ganesha, error) {
+	// Ganesha finds the exported file system through /etc/mtab.
+	if err := os.Symlink("/proc/self/mounts", "/etc/mtab"); err != nil {
+		return nil, fmt.Errorf("prepare the container for NFS-Ganesha: %w", err)
+	}
+	// Clients detect a restart, and resend uncommitted writes, because the epoch has changed. The
+	// default epoch is the time in seconds, which two starts could share.
+	epoch := strconv.Itoa(int(rand.Int32()))
+	cmd := exec.Command(ganeshaPath, "-F", "-f", configPath, "-L", "STDERR", "-p", "/etc/ganesha.pid", "-E", epoch)
+	cmd.Stdout, cmd.Stderr = output, output
+	if err := cmd.Start(); err != nil {
+		return nil, fmt.Errorf("start NFS-Ganesha: %w", err)
+	}
+	g := &ganesha{cmd: cmd, exited: make(chan struct{})}
+	go func() {
+		_ = cmd.Wait() // the result is in cmd.ProcessState
+		close(g.exited)
+	}()
+	return g, nil
+}
+
+// reload makes Ganesha reread its export.
+func (g *ganesha) reload() error {
+	if err := g.cmd.Process.Signal(unix.SIGHUP); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return fmt.Errorf("reload NFS-Ganesha: %w", err)
+	}
+	return nil
+}
+
+// kill ends Ganesha and waits for it. It uses SIGKILL because an orderly shutdown removes the
+// export while clients are still connected, and they could receive errors.
+func (g *ganesha) kill() {
+	_ = g.cmd.Process.Kill() // fails only if the process has exited
+	<-g.exited
+}

@@ -1,0 +1,149 @@
+package fileserver
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+
+	"github.com/google/renameio/v2"
+
+	"github.com/argon-cluster/argon/internal/share"
+)
+
+// After a restart, Ganesha refuses new opens and locks until every client in its recovery records
+// has reclaimed its state, or until the grace period ends (RFC 8881, section 8.4.2). This file
+// removes the records of clients that cannot return, so that the other clients need not wait.
+//
+// Removing a record never lets two clients hold one lock: a client without a record cannot reclaim.
+
+// placementFile holds the last Export. It exists only while the file server runs, or after the file
+// server was killed.
+const placementFile = "placement.json"
+
+// recovery manages the directory that holds Ganesha's recovery records.
+type recovery struct {
+	dir string
+	log *slog.Logger
+}
+
+// savePlacement records where the file server and its clients run.
+func (r recovery) savePlacement(e share.Export) error {
+	data, err := json.Marshal(e)
+	if err == nil {
+		err = renameio.WriteFile(filepath.Join(r.dir, placementFile), data, 0o600, renameio.WithTempDir(r.dir))
+	}
+	if err != nil { // an outdated placement could cost a client its locks
+		return errors.Join(err, r.forgetPlacement())
+	}
+	return nil
+}
+
+// forgetPlacement tells the next file server that this one was not lost with its server.
+func (r recovery) forgetPlacement() error {
+	return os.RemoveAll(filepath.Join(r.dir, placementFile))
+}
+
+// prune removes the records of the clients that cannot reclaim, given the current export. It must
+// be called before Ganesha starts.
+func (r recovery) prune(now share.Export) error {
+	var before share.Export
+	if data, err := os.ReadFile(filepath.Join(r.dir, placementFile)); err == nil && json.Unmarshal(data, &before) != nil {
+		before = share.Export{}
+	}
+	for _, name := range []string{"v4recov", "v4old"} {
+		dir := filepath.Join(r.dir, name)
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return fmt.Errorf("create the recovery directory: %w", err)
+		}
+		entries, err := os.ReadDir(dir)
+		if err != nil {
+			return fmt.Errorf("read the recovery records: %w", err)
+		}
+		for _, entry := range entries {
+			path := filepath.Join(dir, entry.Name())
+			client, valid := parseRecord(recordName(os.DirFS(dir), entry.Name()))
+			if valid && entry.IsDir() && canReclaim(client, before, now) {
+				continue
+			}
+			r.log.Info("not waiting for a client that cannot reclaim its locks", "record", entry.Name())
+			if err := os.RemoveAll(path); err != nil {
+				return fmt.Errorf("remove a recovery record: %w", err)
+			}
+		}
+	}
+	return nil
+}
+
+// maxRecordDepth exceeds the number of directories that a client ID of the maximum length needs.
+const maxRecordDepth = 20
+
+// recordName returns the whole name of the record that starts with the directory top. Ganesha
+// splits a long name over nested directories. The result is empty if the directories do not form a
+// single chain.
+func recordName(dir fs.FS, top string) string {
+	name, path := top, top
+	for range maxRecordDepth {
+		entries, err := fs.ReadDir(dir, path)
+		if err != nil {
+			return ""
+		}
+		var nested []string
+		for _, e := range entries {
+			if e.IsDir() {
+				nested = append(nested, e.Name())
+			}
+		}
+		switch len(nested) {
+		case 0:
+			return name
+		case 1:
+			name, path = name+nested[0], path+"/"+nested[0]
+		default:
+			return ""
+		}
+	}
+	return ""
+}
+
+// recordPattern matches a record's name: ADDRESS-(LENGTH:CLIENT ID).
+var recordPattern = regexp.MustCompile(`^([0-9a-f.:]+)-\(([0-9]+):(.*)\)$`)
+
+// parseRecord returns the client's address from the name of a recovery record. Clients choose part
+// of the name, so a malformed record is reported as invalid and never reaches Ganesha's parser.
+func parseRecord(name string) (client netip.Addr, valid bool) {
+	parts := recordPattern.FindStringSubmatch(name)
+	if parts == nil || parts[2] != strconv.Itoa(len(parts[3])) {
+		return netip.Addr{}, false
+	}
+	client, err := netip.ParseAddr(parts[1])
+	return client.Unmap(), err == nil
+}
+
+// canReclaim reports whether a client may still hold NFS state. The "before" argument is the last
+// export of a file server that was killed, and is zero after an orderly stop.
+func canReclaim(address netip.Addr, before, now share.Export) bool {
+	client, granted := now.Match(address)
+	switch {
+	case !granted:
+		return false
+	case !client.Workload:
+		return true
+	case client.ServerID == "": // the workload is not running
+		return false
+	}
+	lost := before.ServerID
+	if lost == "" || lost == now.ServerID {
+		return true
+	}
+	// The share has failed over. A workload that ran on the lost server and is now assigned to
+	// another one was fenced there, and has lost its memory.
+	earlier, _ := before.Match(address)
+	return earlier.ServerID != lost || client.ServerID == lost
+}

@@ -1,0 +1,102 @@
+// Package firewall restricts NFS traffic with nftables, in the network namespaces of a share's file
+// server and of the containers that mount it.
+//
+// An export's client list is not enough, because Ganesha lets any host that can connect manage
+// sessions, and so release the locks of other clients. The firewall of a network belongs in
+// network/filter.
+package firewall
+
+import (
+	"encoding/binary"
+	"errors"
+	"net"
+	"net/netip"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/share"
+)
+
+// firstUnprivilegedPort is the lowest TCP port that does not require root on a client.
+const firstUnprivilegedPort = 1024
+
+// Admit atomically replaces the rules of the caller's network namespace, so that the NFS port
+// accepts only loopback traffic and packets from privileged ports of the given clients. The rules
+// are stateless, so they also cut the connections of a client that has lost its access.
+func Admit(clients []netip.Prefix) error {
+	rules := [][]expr.Any{
+		{&expr.Meta{Key: expr.MetaKeyIIFTYPE, Register: 1}, equals(binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_LOOPBACK)), accept()},
+		append(toNFS(), transport(sourcePort), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: port(firstUnprivilegedPort)}, reset()),
+	}
+	for _, p := range clients {
+		rules = append(rules, append(from(p), accept()))
+	}
+	return replace(nftables.ChainHookInput, append(rules, append(toNFS(), reset())))
+}
+
+// RestrictToRoot keeps the ordinary users of a container from connecting to an NFS server from a
+// privileged port. In a container every user may bind such a port, and could then claim any user
+// ID. netns is a file descriptor of the container's network namespace.
+func RestrictToRoot(netns int) error {
+	rule := append(toNFS(),
+		transport(sourcePort), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: port(firstUnprivilegedPort)},
+		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
+		reset())
+	return replace(nftables.ChainHookOutput, [][]expr.Any{rule}, nftables.WithNetNSFd(netns))
+}
+
+// replace installs a table with a single chain, in one transaction.
+func replace(hook *nftables.ChainHook, rules [][]expr.Any, options ...nftables.ConnOption) error {
+	c, err := nftables.New(append(options, nftables.WithSockOptions(func(conn *netlink.Conn) error {
+		const size = 16 << 20 // the kernel takes all rules in one batch and acknowledges each
+		return errors.Join(conn.SetWriteBuffer(size), conn.SetReadBuffer(size))
+	}))...)
+	if err != nil {
+		return err
+	}
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "argon_share"})
+	c.FlushTable(table)
+	chain := c.AddChain(&nftables.Chain{Table: table, Name: "nfs", Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityFilter})
+	for _, r := range rules {
+		c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: r})
+	}
+	return c.Flush()
+}
+
+// These are the offsets of the ports in a TCP header.
+const sourcePort, destinationPort = 0, 2
+
+// toNFS matches TCP packets to the NFS port.
+func toNFS() []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, equals([]byte{unix.IPPROTO_TCP}),
+		transport(destinationPort), equals(port(share.Port)),
+	}
+}
+
+// from matches packets whose source address is in p.
+func from(p netip.Prefix) []expr.Any {
+	size := uint32(p.Addr().BitLen() / 8)
+	family, offset := byte(unix.NFPROTO_IPV4), uint32(12)
+	if p.Addr().Is6() {
+		family, offset = unix.NFPROTO_IPV6, 8
+	}
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, equals([]byte{family}),
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: size, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, size)},
+		equals(p.Masked().Addr().AsSlice()),
+	}
+}
+
+func transport(offset uint32) expr.Any {
+	return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2}
+}
+
+func port(n uint16) []byte         { return binary.BigEndian.AppendUint16(nil, n) }
+func equals(data []byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data} }
+func accept() expr.Any             { return &expr.Verdict{Kind: expr.VerdictAccept} }
+func reset() expr.Any              { return &expr.Reject{Type: unix.NFT_REJECT_TCP_RST} }
