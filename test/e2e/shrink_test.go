@@ -43,6 +43,7 @@ func TestDiskMovesAndClusterShrinks(t *testing.T) {
 	c.Alive(s2, s1)
 
 	c.Argon(s2, "volume", "set", "data", "--replicas", "1")
+	c.Eventually("the surplus replica is deleted", func() bool { return len(strings.Fields(replicaDisks(c, s2, "data"))) == 1 })
 	c.Argon(s2, "server", "drain", "s1", "--evacuate", "--yes", "--timeout", "2m")
 	c.Argon(s2, "server", "rm", "s1")
 	verifyData(t, c, s2, l)

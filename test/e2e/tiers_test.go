@@ -45,7 +45,7 @@ var longTier = []string{
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
 	// Outages that last for minutes in total.
-	"TestOutages",
+	"TestOutages", "TestShareFailover",
 }
 
 // clusters holds the idle clusters that tests share.

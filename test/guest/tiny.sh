@@ -3,7 +3,9 @@
 # counter. Each counter value is fsynced to disk before it is published on the
 # serial console and over HTTP on port 80.
 #
-#   tiny.sh OUTPUT
+#   tiny.sh OUTPUT [nfs]
+#
+# With "nfs", the guest also has the NFS client and the ledger program.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -29,12 +31,19 @@ cp "$busybox" "$init/bin/busybox"
 "$here/workload.sh" "$init"
 ln -s ../bin/busybox "$init/bin/sh"
 
-"$here/modules.sh" "$work/debian" "$init/modules" virtio_pci virtio_blk virtio_net virtio_mem af_packet button evdev efivarfs
+modules=(virtio_pci virtio_blk virtio_net virtio_mem af_packet button evdev efivarfs)
+mib=24
+if [[ ${2-} == nfs ]]; then
+	modules+=(nfsv4)
+	mib=32
+	(cd "$here" && CGO_ENABLED=0 GOARCH=amd64 go build -trimpath -ldflags '-s -w' -o "$init/bin/ledger" ./ledger)
+fi
+"$here/modules.sh" "$work/debian" "$init/modules" "${modules[@]}"
 
 boot=$work/boot
 mkdir "$boot"
 (cd "$init" && find . | cpio --quiet -o -H newc -R 0:0 | gzip -1) >"$boot/initrd.img"
 cp "$work"/debian/boot/vmlinuz-* "$boot/vmlinuz"
 
-"$here/disk.sh" "$output" "$boot" 24 vmlinuz initrd.img \
+"$here/disk.sh" "$output" "$boot" "$mib" vmlinuz initrd.img \
 	"console=ttyS0 quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check cryptomgr.notests nokaslr" 1

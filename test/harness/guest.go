@@ -24,6 +24,13 @@ func TinyImage(t testing.TB) string {
 	return build(t, "tiny.sh", "tiny.img")
 }
 
+// NFSImage returns the path of a variant of the tiny guest that has the kernel's NFS client and the
+// program in test/guest/ledger.
+func NFSImage(t testing.TB) string {
+	t.Helper()
+	return build(t, "tiny.sh", "nfs.img", "nfs")
+}
+
 // UEFIImage builds the UEFI variant of the minimal test guest image (see TinyImage) and returns its
 // path.
 func UEFIImage(t testing.TB) string {

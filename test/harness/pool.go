@@ -159,6 +159,7 @@ func removeAll(ctx context.Context, s *devcluster.Server) error {
 		{"firewall", nil},
 		{"app", []string{"--force", "--yes"}},
 		{"machine", []string{"--force", "--yes"}},
+		{"share", []string{"--yes"}},
 		{"volume", []string{"--yes"}},
 		{"image", nil},
 		{"secret", nil},

@@ -182,7 +182,9 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine) (problem 
 	}
 	spare := p.disruptionBudget(g, instances)
 	for _, m := range stale {
-		if record.Healthy(m) { // replacing an unhealthy instance costs no availability
+		// Replacing an unhealthy instance costs no availability. A share's access settings must take
+		// effect without delay.
+		if record.Healthy(m) && !record.IsShare(g) {
 			if spare--; spare < 0 {
 				continue
 			}

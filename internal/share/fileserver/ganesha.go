@@ -74,7 +74,7 @@ func ganeshaConfig(e share.Export) string {
 		if c.ReadOnly {
 			access = "RO"
 		}
-		fmt.Fprintf(&clients, "\tCLIENT { Clients = %s; Access_Type = %s; }\n", ganeshaPrefix(c.Prefix), access)
+		fmt.Fprintf(&clients, "\tCLIENT { Clients = %s; Protocols = 4; Access_Type = %s; }\n", ganeshaPrefix(c.Prefix), access)
 	}
 	return fmt.Sprintf(configTemplate, share.Port, pluginDir(), leaseSeconds, graceSeconds, path.Join(share.VolumeDir, recoveryDir),
 		cacheEntries, path.Join(share.VolumeDir, exportDir), squash, clients.String())
@@ -95,7 +95,8 @@ func ganeshaPrefix(p netip.Prefix) string {
 }
 
 // In configTemplate, PrivilegedPort keeps a client's ordinary users from claiming another user's
-// ID. Disabling NLM lets the grace period end early.
+// ID. Disabling NLM lets the grace period end early. The silenced log components only complain
+// that D-Bus, Kerberos and rpcbind are missing.
 const configTemplate = `NFS_CORE_PARAM {
 	NFS_Port = %d;
 	Plugins_Dir = "%s";
@@ -117,7 +118,7 @@ NFSV4 {
 }
 NFS_KRB5 { Active_krb5 = false; }
 MDCACHE { Entries_HWMark = %d; Chunks_HWMark = 500; LRU_Run_Interval = 10; }
-LOG { Default_Log_Level = WARN; Components { STATE = EVENT; DBUS = FATAL; } }
+LOG { Components { STATE = EVENT; DBUS = FATAL; NFS_CB = FATAL; TIRPC = FATAL; DISPATCH = FATAL; } }
 EXPORT {
 	Export_Id = 1;
 	Path = "%s";
@@ -143,14 +144,15 @@ type ganesha struct {
 
 // startGanesha starts Ganesha with the configuration at configPath. The caller must call kill.
 func startGanesha(output io.Writer) (*ganesha, error) {
-	// Ganesha finds the exported file system through /etc/mtab.
-	if err := os.Symlink("/proc/self/mounts", "/etc/mtab"); err != nil {
+	// Ganesha finds the exported file system through /etc/mtab. It tests for open file description
+	// locks in /tmp, and does not use them if the test cannot run.
+	if err := errors.Join(os.Symlink("/proc/self/mounts", "/etc/mtab"), os.MkdirAll("/tmp", 0o700), os.MkdirAll("/var/run/ganesha", 0o700)); err != nil {
 		return nil, fmt.Errorf("prepare the container for NFS-Ganesha: %w", err)
 	}
 	// Clients detect a restart, and resend uncommitted writes, because the epoch has changed. The
 	// default epoch is the time in seconds, which two starts could share.
 	epoch := strconv.Itoa(int(rand.Int32()))
-	cmd := exec.Command(ganeshaPath, "-F", "-f", configPath, "-L", "STDERR", "-p", "/etc/ganesha.pid", "-E", epoch)
+	cmd := exec.Command(ganeshaPath, "-F", "-f", configPath, "-L", "STDERR", "-N", "NIV_WARN", "-p", "/etc/ganesha.pid", "-E", epoch)
 	cmd.Stdout, cmd.Stderr = output, output
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start NFS-Ganesha: %w", err)

@@ -36,9 +36,9 @@ type Options struct {
 	ReadOnly bool
 	// FileSystem is the file system to create on an unformatted volume: ext4 (the default) or xfs.
 	FileSystem string
-	// SyncDirectories makes each change to a directory durable before the system call returns, which
+	// SyncMetadata makes each change to metadata durable before the system call returns, which
 	// the clients of an NFS server rely on.
-	SyncDirectories bool
+	SyncMetadata bool
 	// OnFormat is called with the root of a newly created file system, before its first use.
 	OnFormat func(dir string) error
 	// Log receives non-fatal errors.
@@ -154,8 +154,11 @@ func (d *Disk) mount(kind fileSystem) error {
 	if d.opts.ReadOnly {
 		flags |= unix.MS_RDONLY
 	}
-	if d.opts.SyncDirectories {
+	if d.opts.SyncMetadata {
 		flags |= unix.MS_DIRSYNC
+		if kind.name == xfs.name {
+			kind.options += ",wsync" // also covers changes of owner, mode and size
+		}
 	}
 	if err := unix.Mount(d.device, d.opts.At, kind.name, flags, kind.options); err != nil {
 		return fmt.Errorf("mount %s file system: %w", kind.name, err)

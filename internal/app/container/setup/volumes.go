@@ -109,7 +109,7 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 func (k *creator) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
 	return disk.Mount(disk.Options{
 		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices, IOGroup: k.ioGroup,
-		At: at, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, SyncDirectories: k.spec.FileServer, Log: k.log,
+		At: at, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, SyncMetadata: k.spec.FileServer, Log: k.log,
 		OnFormat: func(dir string) error { return k.chownVolume(dir, m.Target) },
 	})
 }
