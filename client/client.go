@@ -62,7 +62,7 @@ type Client struct {
 	FloatingIPs argonv1connect.FloatingIPServiceClient
 	Firewall    argonv1connect.FirewallServiceClient
 	Apps        argonv1connect.AppServiceClient
-	Shares argonv1connect.ShareServiceClient
+	Shares      argonv1connect.ShareServiceClient
 	Secrets     argonv1connect.SecretServiceClient
 	Events      argonv1connect.EventServiceClient
 	Resources   argonv1connect.ResourceServiceClient
@@ -131,7 +131,7 @@ func newClient(transport *http.Transport, url string, interceptors []connect.Int
 		FloatingIPs: argonv1connect.NewFloatingIPServiceClient(h, url, with),
 		Firewall:    argonv1connect.NewFirewallServiceClient(h, url, with),
 		Apps:        argonv1connect.NewAppServiceClient(h, url, with),
-Shares: argonv1connect.NewShareServiceClient(h, url, with),
+		Shares:      argonv1connect.NewShareServiceClient(h, url, with),
 		Resources:   argonv1connect.NewResourceServiceClient(h, url, with),
 		Secrets:     argonv1connect.NewSecretServiceClient(h, url, with),
 		Events:      argonv1connect.NewEventServiceClient(h, url, with),

@@ -26,7 +26,7 @@ func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
 func toSecret(name string) string                { return "secret/" + name }
-func toShare(name string) string { return "share/" + name }
+func toShare(name string) string                 { return "share/" + name }
 func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
 func toMAC(mac string) string                    { return "mac/" + mac }
@@ -354,7 +354,9 @@ func (st *State) MachinesSharing(name string) iter.Seq[*argonv1.Machine] {
 }
 
 // AppsSharing yields the apps that mount the named share.
-func (st *State) AppsSharing(name string) iter.Seq[*argonv1.App] { return st.Apps.Linked(toShare(name)) }
+func (st *State) AppsSharing(name string) iter.Seq[*argonv1.App] {
+	return st.Apps.Linked(toShare(name))
+}
 
 // MachinesPublished yields the machines that have published ports.
 func (st *State) MachinesPublished() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(published) }

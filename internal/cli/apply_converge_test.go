@@ -22,6 +22,8 @@ const applyFixtures = `
 ---
 {kind: volume, name: data, sizeBytes: 8MiB}
 ---
+{kind: share, name: files, spec: {sizeBytes: 320MiB}}
+---
 {kind: machine, name: target, image: debian, labels: {key: value}}
 `
 
@@ -37,6 +39,7 @@ func newApplyTester(t *testing.T) *applyTester {
 	a := &applyTester{apiServer: startAPIServer(t)}
 	a.argon(applyFixtures, "apply", "-f", "-", "--no-wait")
 	a.argon("", "snapshot", "create", "data", "sample")
+	a.argon("", "share", "snapshot", "files", "sample")
 	var err error
 	a.client, err = client.Dial(client.Options{Socket: client.SocketPath(a.dir)})
 	a.must(err)

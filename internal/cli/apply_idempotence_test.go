@@ -26,7 +26,7 @@ var baseDocuments = map[string][]string{
 		`spec: {bridged: {bridge: eth0}}`,
 	},
 	"volume": {`{sizeBytes: 8MiB}`, `{sizeBytes: 8MiB, store: local}`, `{snapshotVolume: data, snapshot: sample}`},
-	"share": {`spec: {sizeBytes: 320MiB}`, `{snapshotShare: files, snapshot: sample}`},
+	"share":  {`spec: {sizeBytes: 320MiB}`, `{snapshotShare: files, snapshot: sample}`},
 	"machine": {
 		`{image: debian, diskBytes: 8MiB}`,
 		`{image: debian, stopped: true, cd: cd, spec: {firmware: uefi, volumeIds: [data], model: {chipset: q35}}}`,
@@ -52,8 +52,8 @@ var minimalMessages = map[protoreflect.Name]string{
 	"AppVolume":        `{name: new, path: /data}`,
 	"PublishedPort":    `{clusterPort: 8080, guestPort: 80}`,
 	"SecretRef":        `{name: key}`,
-	"ShareGrant": `{cidr: 192.0.2.0/24}`,
-	"ShareMount": `{name: files, path: /files}`,
+	"ShareGrant":       `{cidr: 192.0.2.0/24}`,
+	"ShareMount":       `{name: files, path: /files}`,
 }
 
 // fieldSamples holds extra test values, keyed by field name. A field needs an entry if it rejects
@@ -101,13 +101,13 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"Overlay.subnets":                     {`[10.9.0.0/16]`, `["FD00:9::/64", 10.9.0.0/16]`},
 	"AppVolume.file_system":               {`xfs`},
 	"AppVolume.path":                      {`/srv//data/`},
-	"CreateShareRequest.snapshot_share": {`files`},
-	"ShareGrant.cidr": {`192.0.2.7`, `"2001:DB8::/32"`},
-	"ShareMount.name": {`files`},
-	"ShareMount.path": {`/srv//files/`},
-	"ShareSpec.memory_bytes": {`1GiB`},
-	"ShareSpec.network_id": {`default`},
-	"ShareSpec.size_bytes": {`640MiB`},
+	"CreateShareRequest.snapshot_share":   {`files`},
+	"ShareGrant.cidr":                     {`192.0.2.7`, `"2001:DB8::/32"`},
+	"ShareMount.name":                     {`files`},
+	"ShareMount.path":                     {`/srv//files/`},
+	"ShareSpec.memory_bytes":              {`1GiB`},
+	"ShareSpec.network_id":                {`default`},
+	"ShareSpec.size_bytes":                {`640MiB`},
 	"SecretRef.name":                      {`cert`},
 	"SecretRef.path":                      {`/etc//key`},
 }

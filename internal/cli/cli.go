@@ -39,11 +39,11 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/server"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/share"
 	"github.com/argon-cluster/argon/internal/cli/sim"
 	"github.com/argon-cluster/argon/internal/cli/snapshot"
 	"github.com/argon-cluster/argon/internal/cli/support"
 	"github.com/argon-cluster/argon/internal/cli/volume"
-	"github.com/argon-cluster/argon/internal/cli/share"
 )
 
 // Main runs one command and returns the process's exit code: 0 on success, 1 on failure, and 2 for

@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"sync"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -10,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -51,14 +51,14 @@ import (
 	"github.com/argon-cluster/argon/internal/network/publish"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/rpc/backend"
+	"github.com/argon-cluster/argon/internal/share/fileserver"
+	"github.com/argon-cluster/argon/internal/share/nfsmount"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/local"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 	"github.com/argon-cluster/argon/internal/volume/wire"
-	"github.com/argon-cluster/argon/internal/share/fileserver"
-	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
 
 // groupSnapshotTimeout is how long a volume may pause while it waits for the other volumes of a

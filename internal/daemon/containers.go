@@ -8,10 +8,10 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/helpers"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/share"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
 
 // This file constructs the components that run app instances.

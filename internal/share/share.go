@@ -20,10 +20,6 @@ const (
 	BinaryPath = "/argon"
 	// VolumeDir is where the share's volume is mounted.
 	VolumeDir = "/share"
-	// DevicePath is where the volume's block device appears. Ganesha puts a file system ID in every
-	// file handle. It uses the file system's UUID if libblkid finds the device, and otherwise the
-	// device number, which would make all handles stale after a failover. libblkid searches /devices.
-	DevicePath = "/devices/share"
 )
 
 // SocketName is the name of the agent's socket in the file server's services directory. The agent
@@ -74,7 +70,7 @@ const FileSystemType = "nfs4"
 // Mount describes how a client mounts a share.
 type Mount struct {
 	// Name is the share's name. It is used only in messages.
-	Name string `json:"name"`
+	Name    string     `json:"name"`
 	Address netip.Addr `json:"address"`
 	// Path is the absolute mount path.
 	Path     string `json:"path"`

@@ -20,6 +20,8 @@ type shareClient struct {
 	name string
 	// commands counts the commands that were run, so that each result can be recognized.
 	commands int
+	// run names this client's ledger program. The console also shows the output of later boots.
+	run string
 }
 
 // newShareClient waits until a guest has its address, and gives the guest its own host name, by
@@ -66,10 +68,7 @@ type ack struct {
 	took   time.Duration
 }
 
-var (
-	ackLine       = regexp.MustCompile(`acked (\d+) after (\d+) ms`)
-	ledgerFailure = regexp.MustCompile(`ledger failed: .*\n`)
-)
+var ledgerFailure = regexp.MustCompile(`ledger failed: .*\n`)
 
 // acks returns the records that the guest has reported. It fails the test if the guest saw an error.
 func (k *shareClient) acks() (list []ack) {
@@ -78,7 +77,7 @@ func (k *shareClient) acks() (list []ack) {
 	if failure := ledgerFailure.FindString(out); failure != "" {
 		k.c.T.Fatalf("%s: %s", k.name, failure)
 	}
-	for _, m := range ackLine.FindAllStringSubmatch(out, -1) {
+	for _, m := range regexp.MustCompile(k.run+` acked (\d+) after (\d+) ms`).FindAllStringSubmatch(out, -1) {
 		number, _ := strconv.Atoi(m[1])
 		ms, _ := strconv.Atoi(m[2])
 		list = append(list, ack{number, time.Duration(ms) * time.Millisecond})

@@ -1,8 +1,10 @@
 package e2e_test
 
 import (
+	"context"
 	"flag"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -33,6 +35,8 @@ func TestShare(t *testing.T) {
 
 	c.Argon(s, "share", "allow", "home", "machine/dev")
 	dev.mount(home)
+	// The file system ID must be the UUID. A device number, such as 701:0, changes in a failover.
+	dev.must("grep -E ' [0-9a-f]{9,}:[0-9a-f]{9,} ' /proc/fs/nfsfs/volumes")
 	dev.must("echo first >/mnt/home/file && chown 70000:1000 /mnt/home/file && sync")
 	if dev.succeeds("nc -w 5 " + home.GetAddresses()[0] + " 2049 </dev/null") {
 		t.Error("the share accepted a connection from an unprivileged port")
@@ -82,11 +86,18 @@ func TestShareFailover(t *testing.T) {
 	c.Argon(s, "cluster", "set", "--balance", "off")
 	c.Argon(s, "image", "import", "nfs", harness.NFSImage(t))
 	c.Argon(s, "share", "create", "home", "--size", "320MiB", "--replicas", "3")
+	t.Cleanup(func() {
+		if t.Failed() {
+			out, _ := s.Exec(context.Background(), "app", "logs", "home")
+			t.Logf("the file server's log:\n%s", out)
+		}
+	})
 	var all []*shareClient
 	start := func(name string) *shareClient {
 		k := newShareClient(c, s, name)
 		k.mount(shareView(c, s, "home"))
-		k.Send("ledger /mnt/home " + name + "\n")
+		k.run = name + strconv.Itoa(len(all))
+		k.Send("ledger /mnt/home " + k.run + "\n")
 		k.awaitAcks()
 		all = append(all, k)
 		return k
@@ -161,9 +172,9 @@ func checkLedger(t *testing.T, clients []*shareClient) {
 	for _, k := range clients {
 		for _, a := range k.acks() {
 			if owner, ok := owners[a.number]; ok {
-				t.Errorf("record %d was acknowledged to %s and again to %s", a.number, owner, k.name)
+				t.Errorf("record %d was acknowledged to %s and again to %s", a.number, owner, k.run)
 			}
-			owners[a.number] = k.name
+			owners[a.number] = k.run
 		}
 	}
 	t.Logf("%d records were acknowledged", len(owners))

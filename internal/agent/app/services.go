@@ -20,12 +20,12 @@ import (
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Options configures Services.
@@ -56,7 +56,7 @@ type Services struct {
 	keys                   *secret.Keys
 	clusterServices        *services.Server
 	messages               *bus.Mesh
-	shareUsage shareUsage
+	shareUsage             shareUsage
 	hasConfinedCertificate func() bool
 	log                    *slog.Logger
 }

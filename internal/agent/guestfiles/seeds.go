@@ -9,10 +9,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/secrets"
-	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
-	"github.com/argon-cluster/argon/internal/image/seed"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
+	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
 // Seeds builds cloud-init seed images. It implements agent/machine.Seeds.

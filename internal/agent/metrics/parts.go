@@ -44,9 +44,9 @@ var (
 	diskProblem      = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
 	diskFree         = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
 	diskSize         = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
-	shareUsed = desc("argon_share_used_bytes", "Used space of a share that this server serves.", "share")
-	shareSize = desc("argon_share_size_bytes", "Size of the file system of a share that this server serves.", "share")
-	shareFiles = desc("argon_share_files", "Number of inodes in use in a share that this server serves.", "share")
+	shareUsed        = desc("argon_share_used_bytes", "Used space of a share that this server serves.", "share")
+	shareSize        = desc("argon_share_size_bytes", "Size of the file system of a share that this server serves.", "share")
+	shareFiles       = desc("argon_share_files", "Number of inodes in use in a share that this server serves.", "share")
 )
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series

@@ -1,21 +1,21 @@
 package container
 
 import (
-	"strconv"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/google/renameio/v2"
 
+	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/signals"
 	"github.com/argon-cluster/argon/internal/share"
-	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
 
 // Spec describes a container to run.
@@ -63,8 +63,8 @@ type Spec struct {
 	// NFS does not support ID-mapped mounts. The users of a container with shares therefore have the
 	// same IDs on the host, although their capabilities still apply only inside the container.
 	Shares []share.Mount `json:"shares,omitempty"`
-	// FileServer runs the container without a user namespace, and with the capabilities that an NFS
-	// server needs. It must be set only for trusted programs.
+	// FileServer runs the container without a user namespace, and with the capabilities and the
+	// block devices that an NFS server needs. It must be set only for trusted programs.
 	FileServer bool `json:"file_server,omitempty"`
 	// Connect, if set, configures the container's network namespace before anything is mounted. The
 	// argument is a process in that namespace.
@@ -97,8 +97,6 @@ type Mount struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// FileSystem is ext4 (the default) or xfs.
 	FileSystem string `json:"file_system,omitempty"`
-	// Device, if set for a volume, is a path in the container at which its block device appears.
-	Device string `json:"device,omitempty"`
 }
 
 // File is a read-only file injected into a container. It is owned by the container's user.

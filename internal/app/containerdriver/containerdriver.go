@@ -51,8 +51,8 @@ type Service struct {
 	// FileServer is true if the guest is the file server of a share. Such a guest runs Command, and
 	// never a command from its spec.
 	FileServer bool
-	Command []string
-	Stop  func()
+	Command    []string
+	Stop       func()
 }
 
 // Hypervisor implements hypervisor.Hypervisor for containers.
@@ -172,11 +172,7 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	for i, d := range s.Disks {
 		if i < len(s.Container.Mounts) {
 			m := s.Container.Mounts[i]
-			mount := container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem}
-			if service.FileServer {
-				mount.Device = share.DevicePath
-			}
-			is.Mounts = append(is.Mounts, mount)
+			is.Mounts = append(is.Mounts, container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem})
 		}
 	}
 	return is

@@ -13,8 +13,8 @@ const (
 	CapVLANs      = argonv1.Capability_CAPABILITY_VLANS
 	CapContainers = argonv1.Capability_CAPABILITY_CONTAINERS
 	CapTPM        = argonv1.Capability_CAPABILITY_TPM
-	CapNFSServer = argonv1.Capability_CAPABILITY_NFS_SERVER
-	CapNFSClient = argonv1.Capability_CAPABILITY_NFS_CLIENT
+	CapNFSServer  = argonv1.Capability_CAPABILITY_NFS_SERVER
+	CapNFSClient  = argonv1.Capability_CAPABILITY_NFS_CLIENT
 )
 
 // HasCapability reports whether a server has reported a capability.

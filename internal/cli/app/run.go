@@ -178,7 +178,7 @@ type appFlags struct {
 	instances                     instancesFlag
 	singleton, readOnly, terminal bool
 	ports, networks, env          []string
-	volumes, shares []string
+	volumes, shares               []string
 	memory, layer                 cliflag.WholeSize
 	cpus, pidsLimit               uint32
 	cpuCap                        workload.CPUCap

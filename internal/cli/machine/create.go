@@ -85,12 +85,12 @@ func showNew(ctx context.Context, sess *session.Session, c *client.Client, v *ar
 
 // createFlags holds the flags that define a new machine.
 type createFlags struct {
-	req            argonv1.CreateMachineRequest // fields that need no parsing
-	spec           specFlags
-	disk           cliflag.WholeSize
-	volumes, ports []string
+	req              argonv1.CreateMachineRequest // fields that need no parsing
+	spec             specFlags
+	disk             cliflag.WholeSize
+	volumes, ports   []string
 	networks, shares []string
-	boot           cloudInitFlags
+	boot             cloudInitFlags
 }
 
 func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {

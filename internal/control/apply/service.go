@@ -17,11 +17,11 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
-	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 )
 
 // AuditFunc records a call of an operation, such as "CreateMachine", in the audit log.
@@ -35,7 +35,7 @@ type Service struct {
 	Volumes     volumeops.Volumes
 	Machines    machineops.Machines
 	Apps        appops.Apps
-	Shares shareops.Shares
+	Shares      shareops.Shares
 	Firewall    networkops.Firewall
 	FloatingIPs networkops.FloatingIPs
 
@@ -51,7 +51,7 @@ func NewService(p *ops.Parts, freezer *volumeops.Freezer, audit AuditFunc) Servi
 		Volumes:     volumeops.Volumes{Parts: p, Freezer: freezer},
 		Machines:    machineops.Machines{Parts: p, Freezer: freezer},
 		Apps:        appops.Apps{Parts: p},
-Shares: shareops.Shares{Parts: p},
+		Shares:      shareops.Shares{Parts: p},
 		Firewall:    networkops.Firewall{Parts: p},
 		FloatingIPs: networkops.FloatingIPs{Parts: p},
 		audit:       audit,

@@ -6,7 +6,6 @@
 package install
 
 import (
-	"slices"
 	"bytes"
 	"context"
 	_ "embed"
@@ -16,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -54,8 +54,12 @@ var (
 	baseDependencies = []dependency{{"ip", "iproute2"}}
 	// workloadDependencies are required to run machines, apps and shares.
 	workloadDependencies = []dependency{
-		{"qemu-system-x86_64", "qemu-system-x86"}, {"qemu-img", "qemu-utils"}, {"runc", "runc"}, {"mkfs.ext4", "e2fsprogs"},
-		{"mkfs.xfs", "xfsprogs"}, {"ganesha.nfsd", ganeshaPackage},
+		{"qemu-system-x86_64", "qemu-system-x86"},
+		{"qemu-img", "qemu-utils"},
+		{"runc", "runc"},
+		{"mkfs.ext4", "e2fsprogs"},
+		{"mkfs.xfs", "xfsprogs"},
+		{"ganesha.nfsd", ganeshaPackage},
 	}
 )
 

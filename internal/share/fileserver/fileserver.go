@@ -7,12 +7,12 @@
 package fileserver
 
 import (
-	"net/netip"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"sync"

@@ -1,6 +1,7 @@
 package fileserver
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -153,16 +155,36 @@ func startGanesha(output io.Writer) (*ganesha, error) {
 	// default epoch is the time in seconds, which two starts could share.
 	epoch := strconv.Itoa(int(rand.Int32()))
 	cmd := exec.Command(ganeshaPath, "-F", "-f", configPath, "-L", "STDERR", "-N", "NIV_WARN", "-p", "/etc/ganesha.pid", "-E", epoch)
-	cmd.Stdout, cmd.Stderr = output, output
-	if err := cmd.Start(); err != nil {
+	log, err := cmd.StderrPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
 		return nil, fmt.Errorf("start NFS-Ganesha: %w", err)
 	}
 	g := &ganesha{cmd: cmd, exited: make(chan struct{})}
 	go func() {
+		copyLog(output, log)
 		_ = cmd.Wait() // the result is in cmd.ProcessState
 		close(g.exited)
 	}()
 	return g, nil
+}
+
+// noise matches the log lines that Ganesha writes at every start or reload, regardless of the level.
+var noise = regexp.MustCompile(` :LOG :NULL :|gssd_refresh_krb5_machine_credential|Missing RADOS URLs`)
+
+// copyLog copies Ganesha's log to w, without noise, until r ends.
+func copyLog(w io.Writer, r io.Reader) {
+	for lines := bufio.NewReader(r); ; {
+		line, err := lines.ReadBytes('\n')
+		if !noise.Match(line) {
+			_, _ = w.Write(line) // Ganesha must not block because its log cannot be written
+		}
+		if err != nil {
+			return
+		}
+	}
 }
 
 // reload makes Ganesha reread its export.

@@ -96,7 +96,7 @@ func transport(offset uint32) expr.Any {
 	return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2}
 }
 
-func port(n uint16) []byte         { return binary.BigEndian.AppendUint16(nil, n) }
+func port(n uint16) []byte        { return binary.BigEndian.AppendUint16(nil, n) }
 func equals(data []byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data} }
-func accept() expr.Any             { return &expr.Verdict{Kind: expr.VerdictAccept} }
-func reset() expr.Any              { return &expr.Reject{Type: unix.NFT_REJECT_TCP_RST} }
+func accept() expr.Any            { return &expr.Verdict{Kind: expr.VerdictAccept} }
+func reset() expr.Any             { return &expr.Reject{Type: unix.NFT_REJECT_TCP_RST} }

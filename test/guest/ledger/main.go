@@ -4,8 +4,8 @@
 //	ledger DIR NAME
 //
 // Each record is written under an fcntl lock and synced before it is reported on standard output as
-// "acked NUMBER after MILLISECONDS ms". The number is the count of earlier records, so a lost record
-// or a lock that was held twice makes two reports have the same number.
+// "NAME acked NUMBER after MILLISECONDS ms". The number is the count of earlier records, so a lost
+// record or a lock that was held twice makes two reports have the same number.
 package main
 
 import (
@@ -46,7 +46,7 @@ func run(dir, name string) error {
 		if err := replace(filepath.Join(dir, name)); err != nil {
 			return err
 		}
-		fmt.Printf("acked %d after %d ms\n", number, time.Since(began).Milliseconds())
+		fmt.Printf("%s acked %d after %d ms\n", name, number, time.Since(began).Milliseconds())
 	}
 }
 

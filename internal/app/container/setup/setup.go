@@ -7,7 +7,6 @@
 package setup
 
 import (
-	"slices"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +15,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"sync/atomic"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -137,7 +137,7 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 	if err != nil {
 		return nil, nil, err
 	}
-	m, err := k.runcCreate(slices.Concat(mounts.placed, mounts.shares, mounts.devices), stdout, stderr)
+	m, err := k.runcCreate(mounts, stdout, stderr)
 	if err == nil {
 		// From here on this process only serves volumes. It joins the I/O cgroup because it
 		// reconnects the NBD devices, and kernel writeback depends on those connections.
@@ -151,13 +151,16 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 }
 
 // runcCreate makes runc create the container.
-func (k *creator) runcCreate(placed []container.Mount, stdout, stderr *os.File) (*createdContainer, error) {
+func (k *creator) runcCreate(mounts *mounts, stdout, stderr *os.File) (*createdContainer, error) {
 	files, dir, err := k.placeFiles()
 	if err != nil {
 		return nil, err
 	}
 	m := &createdContainer{filesDir: dir}
-	b, err := bundle(&k.spec, runc.Root, k.users, k.user, append(placed, files...))
+	b, err := bundle(&k.spec, runc.Root, k.users, k.user, slices.Concat(mounts.placed, mounts.shares, files))
+	if err == nil && k.spec.FileServer {
+		b.Linux.Devices, err = mounts.devices()
+	}
 	if err == nil {
 		b.Process.Rlimits, err = runc.Rlimits(k.spec.PidsLimit)
 	}

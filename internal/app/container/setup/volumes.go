@@ -26,9 +26,8 @@ import (
 // mounts holds a container's mounts, staged where runc can bind them.
 type mounts struct {
 	placed []container.Mount
-	// shares and devices hold the container's NFS mounts and block devices. They stay mounted until
-	// the shim's mount namespace is released.
-	shares, devices []container.Mount
+	// shares holds the NFS mounts. They stay mounted until the shim's mount namespace is released.
+	shares []container.Mount
 	disks  []*disk.Disk
 }
 
@@ -83,9 +82,6 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 			return err
 		}
 		all.disks = append(all.disks, d)
-		if m.Device != "" {
-			all.devices = append(all.devices, container.Mount{Source: d.Device(), Target: m.Device})
-		}
 	}
 	if about.Mode().IsRegular() {
 		err = os.WriteFile(at, nil, 0o600)
@@ -129,6 +125,24 @@ func (k *creator) chownVolume(dir, target string) error {
 		owner, mode = specs.User{UID: sys.Uid - k.users.First, GID: sys.Gid - k.users.First}, about.Mode()
 	}
 	return errors.Join(os.Chown(dir, int(owner.UID), int(owner.GID)), os.Chmod(dir, mode))
+}
+
+// devices returns the block devices of the volumes, for a file server. Ganesha puts a file system ID
+// in every file handle. It uses the file system's UUID if it can read the device, and otherwise the
+// device number, which would make all handles stale after a failover.
+func (m *mounts) devices() (list []specs.LinuxDevice, err error) {
+	for _, d := range m.disks {
+		var about unix.Stat_t
+		if err := unix.Stat(d.Device(), &about); err != nil {
+			return nil, fmt.Errorf("stat device %s: %w", d.Device(), err)
+		}
+		mode := os.FileMode(0o400)
+		list = append(list, specs.LinuxDevice{
+			Path: filepath.Join("/dev", filepath.Base(d.Device())), Type: "b", FileMode: &mode,
+			Major: int64(unix.Major(about.Rdev)), Minor: int64(unix.Minor(about.Rdev)),
+		})
+	}
+	return list, nil
 }
 
 // close flushes and unmounts the volumes. The container must have exited.

@@ -47,31 +47,31 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 // PlanCreate validates a new app and adds its creation to a transaction.
 func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppRequest) error {
 	name := req.GetName()
-		if other, ok := ops.ByName(&st.Apps, name); ok {
-			return ops.AlreadyExists(resourceOf(other).Kind, name)
-		}
-		if _, ok := ops.ByName(&st.Machines, name); ok { // apps and machines share one namespace in networks
-			return ops.AlreadyExists("machine", name)
-		}
-		g := &argonv1.App{
-			Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
-			Spec: proto.CloneOf(req.GetSpec()), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
-		}
-		if s := g.GetSpec(); s.GetJob() != nil {
-			s.Job.Tasks = max(s.GetJob().GetTasks(), 1)
-		} else if s != nil && s.GetInstances() == 0 && !s.GetEverywhere() {
-			s.Instances = 1
-		}
-		if err := cmp.Or(ops.SetLabels("app", g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
-			return err
-		}
-		// Write the oldest server's record too. Every transaction that publishes ports writes that
-		// record, so two such transactions conflict if they run concurrently. See planMachine.
-		txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
-		holdGroupOwner(st, g, txn)
-		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
-machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
-		return nil
+	if other, ok := ops.ByName(&st.Apps, name); ok {
+		return ops.AlreadyExists(resourceOf(other).Kind, name)
+	}
+	if _, ok := ops.ByName(&st.Machines, name); ok { // apps and machines share one namespace in networks
+		return ops.AlreadyExists("machine", name)
+	}
+	g := &argonv1.App{
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
+		Spec: proto.CloneOf(req.GetSpec()), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
+	}
+	if s := g.GetSpec(); s.GetJob() != nil {
+		s.Job.Tasks = max(s.GetJob().GetTasks(), 1)
+	} else if s != nil && s.GetInstances() == 0 && !s.GetEverywhere() {
+		s.Instances = 1
+	}
+	if err := cmp.Or(ops.SetLabels("app", g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
+		return err
+	}
+	// Write the oldest server's record too. Every transaction that publishes ports writes that
+	// record, so two such transactions conflict if they run concurrently. See planMachine.
+	txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
+	holdGroupOwner(st, g, txn)
+	machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
+	machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
+	return nil
 }
 
 // SetApp updates an app. It returns once the change is recorded.
@@ -90,14 +90,14 @@ func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.
 
 // PlanUpdate validates a change and applies it to g, which must be a copy of the app's record.
 func (s Apps) PlanUpdate(st *catalog.State, g *argonv1.App, req *argonv1.SetAppRequest) error {
-		ops.SetProtection(g.GetMeta(), req.DeletionProtection)
-		if err := ops.SetLabels("app", g.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
-			return err
-		}
-		if err := checkVolumeChanges(st, g, req.GetSpec()); err != nil {
-			return err
-		}
-		return applySpec(st, g, req.GetSpec(), timestamppb.New(s.Parts.Now()))
+	ops.SetProtection(g.GetMeta(), req.DeletionProtection)
+	if err := ops.SetLabels("app", g.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
+		return err
+	}
+	if err := checkVolumeChanges(st, g, req.GetSpec()); err != nil {
+		return err
+	}
+	return applySpec(st, g, req.GetSpec(), timestamppb.New(s.Parts.Now()))
 }
 
 // RollBackApp returns an app to an earlier revision. It returns once the change is recorded.
@@ -228,7 +228,7 @@ func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*ca
 		txn.Put(g)
 		holdGroupOwner(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
-machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
+		machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
 		if len(g.GetSpec().GetTemplate().GetPorts()) > 0 {
 			txn.Put(proto.CloneOf(ops.OldestServer(st)))
 		}

@@ -72,7 +72,9 @@ func planShares(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) er
 		return err
 	}
 	for _, use := range s.GetShares() {
-		mounted := func(had *argonv1.ShareMount) bool { return had.GetName() == use.GetName() && had.GetPath() == use.GetPath() }
+		mounted := func(had *argonv1.ShareMount) bool {
+			return had.GetName() == use.GetName() && had.GetPath() == use.GetPath()
+		}
 		switch {
 		case use.GetPath() == "":
 		case old != nil && !slices.ContainsFunc(old.GetSpec().GetShares(), mounted):
