@@ -99,41 +99,38 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	if spec.Shares, err = h.opts.Shares(s.ID); err != nil {
 		return nil, err
 	}
-	var mounts *shareMounts
+	var held *namespaces
 	spec.Connect = func(pid int) (err error) {
+		if held, err = openNamespaces(pid, len(spec.Shares) > 0); err != nil {
+			return err
+		}
 		for _, n := range s.Networks {
 			err = errors.Join(err, attachNIC(pid, n))
 		}
 		if err == nil && len(spec.Shares) > 0 {
-			if mounts, err = openShareMounts(pid); err == nil {
-				err = mounts.restrictToRoot()
-			}
+			err = held.restrictToRoot()
 		}
 		return err
 	}
 	c, err := h.opts.Engine.Create(ctx, spec)
 	if err != nil {
-		mounts.release()
+		held.release()
 		return nil, err
 	}
-	g := h.guest(c, service, mounts)
+	g := h.guest(c, service, held)
 	if err := c.Start(ctx); err != nil {
 		return nil, errors.Join(err, g.Kill(context.WithoutCancel(ctx)))
 	}
 	return g, nil
 }
 
-// guest returns the guest for a container. mounts is nil if the container has no shares.
-func (h *Hypervisor) guest(c *container.Container, s Service, mounts *shareMounts) *guest {
+// guest returns the guest for a container. held may be nil.
+func (h *Hypervisor) guest(c *container.Container, s Service, held *namespaces) *guest {
 	context.AfterFunc(contextUntil(c.Done()), s.Stop)
-	if mounts == nil {
-		return &guest{c, h, c.Done()}
-	}
 	done := make(chan struct{})
 	go func() { // This goroutine ends with the container, and Done waits for it.
 		defer close(done)
-		mounts.abortOnceKilled(c.Done())
-		mounts.release()
+		held.releaseAfter(c.Done())
 	}()
 	return &guest{c, h, done}
 }
@@ -214,11 +211,8 @@ func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, er
 	if err != nil {
 		return nil, fmt.Errorf("start cluster services for %s: %w", id, err)
 	}
-	var mounts *shareMounts
-	if hasShareMounts(c.PID()) {
-		mounts, _ = openShareMounts(c.PID()) // fails only if the container has just exited
-	}
-	return h.guest(c, s, mounts), nil
+	held, _ := openNamespaces(c.PID(), hasShareMounts(c.PID())) // fails only if the container has just exited
+	return h.guest(c, s, held), nil
 }
 
 // List implements hypervisor.Hypervisor.
@@ -240,6 +234,19 @@ type guest struct {
 
 // Done returns a channel that is closed when the container has exited and its NICs are gone.
 func (g *guest) Done() <-chan struct{} { return g.done }
+
+// Kill kills the container, and waits until Done is closed.
+func (g *guest) Kill(ctx context.Context) error {
+	if err := g.Container.Kill(ctx); err != nil {
+		return err
+	}
+	select {
+	case <-g.done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
 
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	s, err := g.Container.Status(ctx)

@@ -59,3 +59,29 @@ func TestAttachNIC(t *testing.T) {
 		}
 	}
 }
+
+// A container's NIC must be deleted when the container exits, even if its namespace lives on.
+func TestReleaseDeletesNICs(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("creating network namespaces requires root")
+	}
+	inside := exec.Command("sleep", "60")
+	inside.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	if err := inside.Start(); err != nil {
+		t.Skip("cannot create a network namespace: ", err)
+	}
+	defer func() { _, _ = inside.Process.Kill(), inside.Wait() }()
+	attributes := netlink.NewLinkAttrs()
+	attributes.Name = "argontestgone0"
+	if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: "argontestgone1", PeerNamespace: netlink.NsPid(inside.Process.Pid)}); err != nil {
+		t.Fatal(err)
+	}
+	held, err := openNamespaces(inside.Process.Pid, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	held.release()
+	if _, err := netlink.LinkByName(attributes.Name); err == nil {
+		t.Error("the NIC still exists")
+	}
+}

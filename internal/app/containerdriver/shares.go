@@ -1,15 +1,12 @@
 package containerdriver
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"runtime"
 	"time"
 
-	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
@@ -27,34 +24,14 @@ const (
 	unmountTimeout = 2 * time.Second
 )
 
-// shareMounts holds the namespaces of a shim whose container mounts shares. They cannot be opened
-// through /proc any more once the shim has been killed.
-type shareMounts struct {
-	pid             int
-	mounts, network *os.File
-}
-
 // hasShareMounts reports whether the container of the shim with this PID has mounted a share.
 func hasShareMounts(pid int) bool {
 	_, err := os.Lstat(fmt.Sprintf("/proc/%d/root%s", pid, container.SharesDir))
 	return err == nil
 }
 
-// openShareMounts opens a shim's namespaces. The caller must call release.
-func openShareMounts(pid int) (*shareMounts, error) {
-	mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", pid))
-	if err != nil {
-		return nil, fmt.Errorf("open the container's mount namespace: %w", err)
-	}
-	network, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open the container's network namespace: %w", err), mounts.Close())
-	}
-	return &shareMounts{pid: pid, mounts: mounts, network: network}, nil
-}
-
 // restrictToRoot keeps the container's ordinary users from connecting to the file servers.
-func (s *shareMounts) restrictToRoot() error {
+func (s *namespaces) restrictToRoot() error {
 	if err := firewall.RestrictToRoot(int(s.network.Fd())); err != nil {
 		return fmt.Errorf("restrict the container's access to its shares: %w", err)
 	}
@@ -63,7 +40,7 @@ func (s *shareMounts) restrictToRoot() error {
 
 // abortOnceKilled fails the container's NFS requests from the time that its shim is killed, until
 // done is closed. Until the shim is killed, writes keep waiting for the share to return.
-func (s *shareMounts) abortOnceKilled(done <-chan struct{}) {
+func (s *namespaces) abortOnceKilled(done <-chan struct{}) {
 	tick := time.NewTicker(abortInterval)
 	defer tick.Stop()
 	for {
@@ -80,7 +57,7 @@ func (s *shareMounts) abortOnceKilled(done <-chan struct{}) {
 
 // abort enters the shim's mount namespace, which it cannot leave, and aborts every share's
 // requests. It ignores errors, because the caller repeats it until the container is gone.
-func (s *shareMounts) abort() {
+func (s *namespaces) abort() {
 	if unix.Unshare(unix.CLONE_FS) != nil || unix.Setns(int(s.mounts.Fd()), unix.CLONE_NEWNS) != nil {
 		return
 	}
@@ -107,14 +84,8 @@ func onDisposableThread(f func()) {
 	<-done
 }
 
-// release unmounts the shares of a container that has exited, and deletes its NICs. The NFS client
-// keeps the network namespace alive for as long as it retries, and the NICs would block the
-// creation of the next container's. release does nothing if s is nil.
-func (s *shareMounts) release() {
-	if s == nil {
-		return
-	}
-	defer s.network.Close()
+// unmountShares drops the last reference to the mounts of a container that has exited.
+func (s *namespaces) unmountShares() {
 	unmounted := make(chan struct{})
 	go func() { // Nothing waits for this goroutine if the share is unreachable. The kernel's timeouts end it.
 		defer close(unmounted)
@@ -123,16 +94,5 @@ func (s *shareMounts) release() {
 	select {
 	case <-unmounted:
 	case <-time.After(unmountTimeout):
-	}
-	inside, err := netlink.NewHandleAt(netns.NsHandle(s.network.Fd()), unix.NETLINK_ROUTE)
-	if err != nil {
-		return // the NICs disappear with the namespace
-	}
-	defer inside.Close()
-	links, _ := inside.LinkList()
-	for _, l := range links {
-		if l.Type() == "veth" {
-			_ = inside.LinkDel(l)
-		}
 	}
 }

@@ -152,8 +152,8 @@ func snapshotCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "snapshot NAME SNAPSHOT", Short: "Take a snapshot of a share",
 		Long: `Takes a crash-consistent snapshot of the share's volume. It contains all data
-that clients had synced or closed. Browse it with "argon share create --snapshot",
-and list or remove it with "argon snapshot".`,
+that clients had synced or closed. Browse it by cloning it with "argon share
+create --snapshot". List or remove it with "argon snapshot".`,
 		Example: "  argon share snapshot home monday",
 		Args:    command.Takes("NAME", "SNAPSHOT"), ValidArgsFunction: completion.Args(sess, names),
 	}

@@ -38,7 +38,7 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 		if req.GetKind() != "" && req.GetKind() != e.kind.name() {
 			return false
 		}
-		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name() != catalog.KindVolume || !now.partOfMachine(e.name))
+		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name() != catalog.KindVolume || !now.partOfMachine(e.name) && !now.shareVolumes[e.name])
 		return listed && ops.HasLabels(e.labels, req.GetSelector())
 	})
 	if err != nil {

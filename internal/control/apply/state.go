@@ -34,6 +34,8 @@ type State struct {
 	names map[ops.Resource]string
 	// auxiliary holds the names of volumes that are not disks, such as CDs and UEFI variables.
 	auxiliary map[string]bool
+	// shareVolumes holds the names of the volumes that belong to shares.
+	shareVolumes map[string]bool
 	// volumes holds the volumes' records by name.
 	volumes map[string]*argonv1.Volume
 	// running holds the workloads that cannot be removed without force.
@@ -42,12 +44,13 @@ type State struct {
 
 func newState() *State {
 	return &State{
-		resources: map[ops.Resource]proto.Message{},
-		meta:      map[ops.Resource]*argonv1.Meta{},
-		names:     map[ops.Resource]string{},
-		auxiliary: map[string]bool{},
-		volumes:   map[string]*argonv1.Volume{},
-		running:   map[ops.Resource]bool{},
+		resources:    map[ops.Resource]proto.Message{},
+		meta:         map[ops.Resource]*argonv1.Meta{},
+		names:        map[ops.Resource]string{},
+		auxiliary:    map[string]bool{},
+		shareVolumes: map[string]bool{},
+		volumes:      map[string]*argonv1.Volume{},
+		running:      map[ops.Resource]bool{},
 	}
 }
 
@@ -125,14 +128,12 @@ func (p *State) readVolumes(ctx context.Context, c Service) error {
 	return err
 }
 
-// readShares must run after readVolumes. A share's volume is part of the share, so it is marked as
-// auxiliary and is not exported.
 func (p *State) readShares(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{})
 	for _, v := range list.GetShares() {
 		meta := v.GetMeta()
 		p.add(kindShare, meta, &argonv1.CreateShareRequest{Name: meta.GetName(), Spec: v.GetSpec(), Labels: meta.GetLabels(), DeletionProtection: meta.GetDeletionProtection()})
-		p.auxiliary[v.GetVolume()] = true
+		p.shareVolumes[v.GetVolume()] = true
 		if m := v.GetFileServer().GetMachine(); m != nil { // firewall rules and floating IPs refer to the file server as a machine
 			p.refer(catalog.KindMachine, m.GetMeta(), meta.GetName())
 		}

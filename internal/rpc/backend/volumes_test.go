@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/storage"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
