@@ -445,6 +445,9 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "update deadline", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Plain(output.Duration(apps.UpdateDeadline(v.GetApp().GetSpec())))
 	}},
+	{Name: "shares", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(workload.FormatShares(v.GetApp().GetSpec().GetTemplate().GetShares()))
+	}},
 	{Name: "volumes", Value: func(v *argonv1.AppView) output.Cell {
 		var list []string
 		for _, volume := range v.GetApp().GetSpec().GetVolumes() {

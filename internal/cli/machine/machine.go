@@ -147,6 +147,9 @@ var Details = []output.Column[*argonv1.MachineView]{
 		return output.Plain(output.Labels(v.GetMachine().GetMeta().GetLabels()))
 	}},
 	{Name: "protected", Value: func(v *argonv1.MachineView) output.Cell { return output.ProtectionCell(v.GetMachine().GetMeta()) }},
+	{Name: "shares", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(workload.FormatShares(v.GetMachine().GetSpec().GetShares()))
+	}},
 	{Name: "volumes", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(strings.Join(v.GetVolumeNames(), ", ")) }},
 	{Name: "acceleration", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration()))
