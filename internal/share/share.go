@@ -40,6 +40,8 @@ type Export struct {
 type Client struct {
 	Prefix   netip.Prefix `json:"prefix"`
 	ReadOnly bool         `json:"read_only,omitempty"`
+	// Denied makes the entry an exception from a wider one.
+	Denied bool `json:"denied,omitempty"`
 	// Workload is true for a machine or an app instance. ServerID is then the server that the
 	// workload is assigned to, or empty if it is not running.
 	Workload bool   `json:"workload,omitempty"`
@@ -50,7 +52,7 @@ type Client struct {
 func (e Export) Match(a netip.Addr) (Client, bool) {
 	for _, c := range e.Clients {
 		if c.Prefix.Contains(a) {
-			return c, true
+			return c, !c.Denied
 		}
 	}
 	return Client{}, false

@@ -80,7 +80,7 @@ func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *argonv
 func (s *Services) sendExports(ctx context.Context, w io.Writer, instanceID string) error {
 	var last *share.Export
 	for out := json.NewEncoder(w); ; {
-		changed := s.view.ChangedAmong(catalog.KindMachine)
+		changed := s.view.ChangedAmong(catalog.KindMachine, catalog.KindServer)
 		st := s.view.State()
 		// Once the file server is assigned elsewhere, its record no longer describes this container.
 		if m := st.Machines.Get(instanceID); m.GetAssignment().GetServerId() == s.serverID {

@@ -90,7 +90,7 @@ func runContainer(dir string, log io.Writer) (_ Exit, err error) {
 		return Exit{}, err
 	}
 	defer lock.Close()
-	if !k.spec.usesHostIDs() {
+	if !k.spec.UsesHostIDs() {
 		k.users = taken
 	}
 	kills, err := cgroup.OpenOOMKills()

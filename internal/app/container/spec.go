@@ -71,8 +71,8 @@ type Spec struct {
 	Connect func(pid int) error `json:"-"`
 }
 
-// usesHostIDs reports whether the container's user IDs are the same as the host's.
-func (s *Spec) usesHostIDs() bool { return s.FileServer || len(s.Shares) > 0 }
+// UsesHostIDs reports whether the container's user IDs are the same as the host's.
+func (s *Spec) UsesHostIDs() bool { return s.FileServer || len(s.Shares) > 0 }
 
 // ShareDir returns the path at which Spec.Shares[i] is mounted in the shim's mount namespace.
 func ShareDir(i int) string { return filepath.Join(SharesDir, strconv.Itoa(i)) }

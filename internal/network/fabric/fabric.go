@@ -342,20 +342,12 @@ func (f *Fabric) Tap(networkID string, g Guest, mac string) (tap *os.File, err e
 
 // Veth creates the veth pair for an app instance's interface. It returns the name of the end that
 // is meant for the container. That end is still in the host's network namespace, and is later moved
-// into the container. The pair is deleted with the container.
+// into the container. The pair is deleted with the container. The instance's previous container
+// must have exited.
 func (f *Fabric) Veth(networkID string, g Guest, mac string) (end string, err error) {
 	end = layout.VethPeerName(g.ID, mac)
-	for deadline := time.Now().Add(vethCleanupTimeout); ; time.Sleep(vethCleanupTimeout / 100) {
-		err = f.attach(networkID, g, mac, func(name string) error { return createVeth(name, end, mac) })
-		if !errors.Is(err, errVethInUse) || time.Now().After(deadline) {
-			return end, err
-		}
-	}
+	return end, f.attach(networkID, g, mac, func(name string) error { return createVeth(name, end, mac) })
 }
-
-// vethCleanupTimeout bounds the wait for the kernel to delete an exited container's devices, which
-// it does asynchronously.
-const vethCleanupTimeout = 2 * time.Second
 
 // DeleteVeth removes a veth pair whose container end was never moved into a container. If that end
 // was moved, the pair is deleted with the container instead.

@@ -418,10 +418,10 @@ func (k *kernel) readEntries(l netlink.Link) (map[entry]struct{}, error) {
 	return has, nil
 }
 
-// createVeth creates a veth pair. It first deletes any pair with the same name that an earlier
-// daemon left behind.
+// createVeth creates a veth pair. It first deletes any pair with the same name. Such a pair remains
+// if a container exits while no daemon runs, and closing TCP connections keep its namespace alive.
 func createVeth(name, end, mac string) error {
-	if err := deleteVeth(end); err != nil {
+	if err := deleteVeth(name); err != nil {
 		return err
 	}
 	hardware, err := net.ParseMAC(mac)
@@ -430,22 +430,16 @@ func createVeth(name, end, mac string) error {
 	}
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name = name
-	err = netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: end, PeerHardwareAddr: hardware})
-	if errors.Is(err, unix.EEXIST) {
-		err = errVethInUse
-	}
-	return err
+	return netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: end, PeerHardwareAddr: hardware})
 }
 
-var errVethInUse = errors.New("network device is in use: the previous container has not exited yet")
-
-// deleteVeth deletes a veth pair, unless its container end has been moved into a container.
+// deleteVeth deletes a veth pair, if the named end is in this network namespace.
 func deleteVeth(end string) error {
 	old, err := netlink.LinkByName(end)
 	if err != nil {
 		return nil //nolint:nilerr // there is none
 	}
-	if err := netlink.LinkDel(old); err != nil {
+	if err := netlink.LinkDel(old); err != nil && !errors.Is(err, unix.ENODEV) { // the kernel may be deleting it too
 		return fmt.Errorf("remove %s: %w", end, err)
 	}
 	return nil

@@ -12,7 +12,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"sync"
@@ -59,6 +58,9 @@ func Run(ctx context.Context, o Options) error {
 	case <-ctx.Done():
 		return nil
 	}
+	if err := records.releaseReserve(); err != nil {
+		return err
+	}
 	if err := records.prune(first); err != nil {
 		return err
 	}
@@ -70,7 +72,8 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	defer server.kill()
-	return supervise(ctx, server, exports, records)
+	running.Go(func() { records.keepReserve(ctx) })
+	return errors.Join(supervise(ctx, server, exports, records), records.forgetPlacement())
 }
 
 // supervise applies new exports to a running Ganesha until it fails or ctx is done.
@@ -102,18 +105,14 @@ func supervise(ctx context.Context, server *ganesha, exports <-chan share.Export
 				return err
 			}
 		case <-ctx.Done():
-			return records.forgetPlacement()
+			return nil
 		}
 	}
 }
 
 // configure makes the firewall, Ganesha's configuration file and the saved placement match e.
 func configure(e share.Export, records recovery) error {
-	prefixes := make([]netip.Prefix, len(e.Clients))
-	for i, c := range e.Clients {
-		prefixes[i] = c.Prefix
-	}
-	if err := firewall.Admit(prefixes); err != nil {
+	if err := firewall.Admit(e.Clients); err != nil {
 		return fmt.Errorf("update the share's firewall: %w", err)
 	}
 	if err := renameio.WriteFile(configPath, []byte(ganeshaConfig(e)), 0o600); err != nil {
@@ -130,7 +129,10 @@ func configure(e share.Export, records recovery) error {
 // by all users, because a workload may run as any user. Later changes to its mode are kept.
 func prepareVolume(dir string) error {
 	export := filepath.Join(dir, exportDir)
-	if _, err := os.Lstat(export); !errors.Is(err, os.ErrNotExist) {
+	switch info, err := os.Lstat(export); {
+	case err == nil && !info.IsDir():
+		return fmt.Errorf("%s on the share's volume is not a directory", exportDir)
+	case !errors.Is(err, os.ErrNotExist):
 		return err
 	}
 	staged := export + ".new"

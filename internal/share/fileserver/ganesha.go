@@ -73,7 +73,10 @@ func ganeshaConfig(e share.Export) string {
 	var clients strings.Builder
 	for _, c := range e.Clients {
 		access := "RW"
-		if c.ReadOnly {
+		switch {
+		case c.Denied:
+			access = "None"
+		case c.ReadOnly:
 			access = "RO"
 		}
 		fmt.Fprintf(&clients, "\tCLIENT { Clients = %s; Protocols = 4; Access_Type = %s; }\n", ganeshaPrefix(c.Prefix), access)

@@ -21,7 +21,7 @@ import (
 // has reclaimed its state, or until the grace period ends (RFC 8881, section 8.4.2). This file
 // removes the records of clients that cannot return, so that the other clients need not wait.
 //
-// Removing a record never lets two clients hold one lock: a client without a record cannot reclaim.
+// A client without a record cannot reclaim. It loses its locks, and its I/O under them fails.
 
 // placementFile holds the last Export. It exists only while the file server runs, or after the file
 // server was killed.

@@ -7,6 +7,7 @@
 package firewall
 
 import (
+	"slices"
 	"encoding/binary"
 	"errors"
 	"net"
@@ -26,13 +27,17 @@ const firstUnprivilegedPort = 1024
 // Admit atomically replaces the rules of the caller's network namespace, so that the NFS port
 // accepts only loopback traffic and packets from privileged ports of the given clients. The rules
 // are stateless, so they also cut the connections of a client that has lost its access.
-func Admit(clients []netip.Prefix) error {
+func Admit(clients []share.Client) error {
 	rules := [][]expr.Any{
 		{&expr.Meta{Key: expr.MetaKeyIIFTYPE, Register: 1}, equals(binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_LOOPBACK)), accept()},
 		append(toNFS(), transport(sourcePort), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: port(firstUnprivilegedPort)}, reset()),
 	}
-	for _, p := range clients {
-		rules = append(rules, append(from(p), accept()))
+	for _, c := range clients {
+		if c.Denied {
+			rules = append(rules, slices.Concat(from(c.Prefix), toNFS(), []expr.Any{reset()}))
+		} else {
+			rules = append(rules, append(from(c.Prefix), accept()))
+		}
 	}
 	return replace(nftables.ChainHookInput, append(rules, append(toNFS(), reset())))
 }

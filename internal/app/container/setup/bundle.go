@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -54,11 +55,38 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 	if b.Hostname == "" {
 		b.Hostname = s.ID
 	}
+	if s.UsesHostIDs() {
+		if err := protectProc(b); err != nil {
+			return nil, err
+		}
+	}
 	if s.FileServer {
 		grantFileServer(b)
 	}
 	b.Linux.Seccomp, err = seccomp.GetDefaultProfile(b)
 	return b, err
+}
+
+// protectProc restricts /proc for a container whose root is user 0 on the host. That user owns the
+// files there, so it could read kernel addresses, and change the files' modes for the whole host.
+func protectProc(b *specs.Spec) error {
+	entries, err := os.ReadDir("/proc")
+	if err != nil {
+		return err
+	}
+	b.Linux.MaskedPaths, b.Linux.ReadonlyPaths = slices.Clone(masked), slices.Clone(readOnly)
+	for _, e := range entries {
+		at := "/proc/" + e.Name()
+		info, err := e.Info()
+		switch isProcess := strings.Trim(e.Name(), "0123456789") == ""; {
+		case err != nil, isProcess, e.Type() == os.ModeSymlink, slices.Contains(masked, at), slices.Contains(readOnly, at):
+		case info.Mode()&0o004 == 0:
+			b.Linux.MaskedPaths = append(b.Linux.MaskedPaths, at)
+		default:
+			b.Linux.ReadonlyPaths = append(b.Linux.ReadonlyPaths, at)
+		}
+	}
+	return nil
 }
 
 // grantFileServer gives a container the privileges of an NFS server. Such a server acts as each

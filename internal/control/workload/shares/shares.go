@@ -5,6 +5,7 @@
 package shares
 
 import (
+	"strings"
 	"cmp"
 	"fmt"
 	"net/netip"
@@ -14,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 )
 
 // VolumeName returns the name of a share's volume.
@@ -81,7 +83,7 @@ func ParseCIDR(text string) (netip.Prefix, error) {
 }
 
 // Export returns the clients that a share's file server must serve. The cost is linear in their
-// number.
+// number, and also in the number of servers if the share allows any CIDR.
 func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
 	name, settings := fileServer.GetMeta().GetName(), fileServer.GetSpec().GetContainer().GetExport()
 	e := share.Export{ServerID: fileServer.GetAssignment().GetServerId(), RootSquash: settings.GetRootSquash()}
@@ -98,12 +100,41 @@ func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
 			e.Clients = append(e.Clients, share.Client{Prefix: p, ReadOnly: grant.GetReadOnly() || settings.GetReadOnly()})
 		}
 	}
-	// The sort is stable, so a workload's own entry precedes a grant for the same address.
+	if len(settings.GetAllow()) > 0 {
+		for _, a := range natAddresses(st, NetworkID(fileServer.GetSpec())) {
+			if _, granted := e.Match(a); granted {
+				e.Clients = append(e.Clients, share.Client{Prefix: netip.PrefixFrom(a, a.BitLen()), Denied: true})
+			}
+		}
+	}
+	// The sort is stable, so for the same address a workload's own entry precedes a grant, and a
+	// grant precedes an exception.
 	slices.SortStableFunc(e.Clients, func(a, b share.Client) int {
 		return cmp.Or(cmp.Compare(b.Prefix.Bits(), a.Prefix.Bits()), a.Prefix.Addr().Compare(b.Prefix.Addr()))
 	})
 	e.Clients = slices.CompactFunc(e.Clients, func(a, b share.Client) bool { return a.Prefix == b.Prefix })
 	return e
+}
+
+// natAddresses returns the addresses behind which NAT hides workloads: those of the servers, and the
+// gateways of an overlay network. A CIDR that contains them must not admit every workload.
+func natAddresses(st *catalog.State, networkID string) (list []netip.Addr) {
+	if n := st.Networks.Get(networkID); n.GetSpec().GetOverlay() != nil {
+		for _, p := range record.Subnets(n) {
+			list = append(list, ipam.Gateway(p))
+		}
+	}
+	for s := range st.Servers.Values() {
+		for _, text := range append([]string{s.GetAddress(), s.GetDataAddress()}, s.GetHostAddresses()...) {
+			text, _, _ = strings.Cut(text, "/")
+			if a, err := netip.ParseAddr(text); err == nil {
+				list = append(list, a)
+			} else if withPort, err := netip.ParseAddrPort(text); err == nil {
+				list = append(list, withPort.Addr())
+			}
+		}
+	}
+	return list
 }
 
 // Users returns the sorted names of the apps and machines that have access to a share, such as

@@ -1,6 +1,7 @@
 package shares
 
 import (
+	"net/netip"
 	"fmt"
 	"slices"
 	"testing"
@@ -43,6 +44,18 @@ func TestExport(t *testing.T) {
 	}
 	if got, want := Users(st, "home"), []string{"app web", "machine dev"}; !slices.Equal(got, want) {
 		t.Errorf("users = %q, want %q", got, want)
+	}
+}
+
+// NAT gives every workload its server's address, so a CIDR must not admit the servers.
+func TestExportDeniesServers(t *testing.T) {
+	st := testState(t)
+	st.Servers.Put("a", &argonv1.Server{Address: "10.2.0.1", HostAddresses: []string{"10.3.0.1", "192.0.2.1"}})
+	e := Export(st, st.Machines.Get("home"))
+	for address, want := range map[string]bool{"10.2.0.1": false, "10.3.0.1": false, "10.2.0.2": true} {
+		if _, got := e.Match(netip.MustParseAddr(address)); got != want {
+			t.Errorf("access of %s = %t, want %t", address, got, want)
+		}
 	}
 }
 
