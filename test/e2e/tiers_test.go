@@ -36,7 +36,7 @@ var longTier = []string{
 	// Several power cycles of a whole cluster.
 	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults",
 	// These tests run inside an emulated machine that acts as the server.
-	"TestDisksOnDebian", "TestShimOnDebian", "TestCgroupV2Only",
+	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only",
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
 	// emulated guests, which takes too long for CI.
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",

@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -11,7 +12,7 @@ import (
 	"time"
 )
 
-// hostTimeout bounds the run time of the emulated host that OnDebian starts.
+// hostTimeout is the default of DebianHost.Timeout.
 const hostTimeout = 3 * time.Minute
 
 // OnDebian runs a shell script as root on an emulated host with Debian's kernel, which has modules
@@ -20,18 +21,45 @@ const hostTimeout = 3 * time.Minute
 // returns the output.
 func OnDebian(t testing.TB, script string, programs ...string) string {
 	t.Helper()
+	return DebianHost{Programs: programs}.Run(t, script)
+}
+
+// DebianHost describes an emulated host with Debian's kernel.
+type DebianHost struct {
+	// Programs lists the names or paths of local executables to make available in the script's PATH.
+	Programs []string
+	// Files lists the absolute paths of local files to copy to the same paths, with the shared
+	// libraries that they need.
+	Files []string
+	// Modules lists additional kernel modules to load.
+	Modules []string
+	// Timeout bounds the host's run time. It defaults to three minutes.
+	Timeout time.Duration
+}
+
+// Run runs a shell script as root on the host and returns the output. The test fails unless the
+// script exits with 0.
+func (h DebianHost) Run(t testing.TB, script string) string {
+	t.Helper()
 	dir := t.TempDir()
 	file, initial := filepath.Join(dir, "script"), filepath.Join(dir, "initial")
 	if err := os.WriteFile(file, []byte(script), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	kernel := Kernel(t)
-	buildGuest(t, "host.sh", initial, append([]string{kernel, file}, programs...)...)
+	args := append([]string{kernel, file}, h.Programs...)
+	for _, path := range h.Files {
+		args = append(args, "file:"+path)
+	}
+	for _, name := range h.Modules {
+		args = append(args, "module:"+name)
+	}
+	buildGuest(t, "host.sh", initial, args...)
 	images, err := filepath.Glob(filepath.Join(kernel, "boot", "vmlinuz-*"))
 	if err != nil || len(images) != 1 {
 		t.Fatalf("want exactly one kernel in %s, got %v, %v", kernel, images, err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), hostTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Timeout, hostTimeout))
 	defer cancel()
 	out, err := exec.CommandContext(
 		// With -icount, the guest's clock counts instructions and skips sleeps, so the guest's

@@ -1,0 +1,42 @@
+package e2e_test
+
+import (
+	_ "embed"
+	"os"
+	"os/exec"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+//go:embed testdata/app-shares.sh
+var appSharesScript string
+
+// TestAppSharesOnDebian checks that app instances can use a share, and that a stopped share does
+// not prevent their removal. It runs a single-server cluster on Debian's kernel, because containers
+// use their host's NFS client, which the local kernel may lack.
+func TestAppSharesOnDebian(t *testing.T) {
+	t.Parallel()
+	const backend = "/usr/lib/x86_64-linux-gnu/ganesha/libfsalvfs.so"
+	if _, err := os.Stat(backend); err != nil {
+		t.Skip("requires NFS-Ganesha (package nfs-ganesha-vfs)")
+	}
+	if _, err := exec.LookPath("mkfs.xfs"); err != nil {
+		t.Skip("requires mkfs.xfs (package xfsprogs)")
+	}
+	host := harness.DebianHost{
+		Programs: []string{
+			harness.Binary(t), harness.StaticBinary(t, "dial", "./test/guest/dial"),
+			"runc", "mkfs.ext4", "e2fsck", "resize2fs", "mkfs.xfs", "setpriv",
+		},
+		Files: []string{"/usr/bin/ganesha.nfsd", backend, "/etc/netconfig", "/lib/x86_64-linux-gnu/libgcc_s.so.1"},
+		Modules: []string{
+			"crc32c_generic", "xfs", "nfsv4", "veth", "bridge", "vxlan", "tun", "dummy", "sch_tbf",
+			"nft_ct", "nft_chain_nat", "nft_nat", "nft_masq", "nft_limit", "nft_connlimit", "nft_hash", "nft_fib_inet",
+			"nft_reject_inet", "nft_reject_bridge", "nft_meta_bridge", "nf_conntrack_bridge", "nf_conntrack_netlink",
+		},
+		Timeout: 15 * time.Minute,
+	}
+	t.Log(host.Run(t, appSharesScript))
+}

@@ -1,0 +1,134 @@
+# This is the script of TestAppSharesOnDebian. It runs in busybox's shell on an emulated host.
+
+step() { echo "=== $(cut -d ' ' -f 1 /proc/uptime) s: $*"; }
+
+fail() {
+	echo "FAIL: $*"
+	ps -o pid,stat,args | grep -v ' [IS]W<* *\['
+	grep -v step=probe /tmp/server.log | tail -n 20
+	exit 1
+}
+
+# must COMMAND... fails the test unless the command succeeds within two minutes. Like the functions
+# below, it leaves the command's output in $out.
+must() { out=$(timeout 120 "$@" 2>&1) || fail "$*: $out"; }
+
+# prints PATTERN COMMAND... reports whether the command's output matches the pattern.
+prints() {
+	pattern=$1
+	shift
+	out=$(timeout 120 "$@" 2>&1)
+	echo "$out" | grep -Eq "$pattern"
+}
+
+expect() { prints "$@" || fail "$*: got $out"; }
+
+eventually() {
+	deadline=$(($(date +%s) + 120))
+	until prints "$@"; do
+		[ "$(date +%s)" -lt $deadline ] || fail "$*: got $out"
+		sleep 2
+	done
+}
+
+# leftovers lists the host's veth devices and the processes of all containers.
+leftovers() {
+	ip -o link | grep -o '^[0-9]*: [^ ]*@'
+	for process in /proc/[0-9]*; do
+		ns=$(readlink "$process/ns/pid") && [ "$ns" != "$(readlink /proc/1/ns/pid)" ] && echo "$process $(cat "$process/comm")"
+	done
+}
+
+# The writer keeps the file in its argument open. When it is signaled, it writes to the file and
+# calls fsync.
+writer='exec 3>"$0" && echo before >&3 && echo opened || exit
+until [ -e /dev/shm/signal ]; do sleep 1; done
+echo after >&3 && dd if=/dev/null conv=fsync >&3 && echo written
+exec sleep 9999'
+
+step "start a cluster"
+mount -o remount,size=4g /
+mkdir -p /etc /run /var/lib /image/bin
+echo 0123456789abcdef0123456789abcdef >/etc/machine-id
+hostname s1
+# Images need ID-mapped mounts, which tmpfs does not support.
+truncate -s 8G /disk
+must mkfs.ext4 -q /disk
+must mount -o loop /disk /var/lib
+must insmod /loadable/*-nbd.ko
+ip link set dummy0 up
+ip address add 192.0.2.1/24 dev dummy0
+argon server --address 192.0.2.1 >/tmp/server.log 2>&1 &
+eventually unconfigured argon status
+must argon init --lease 30s
+cp /bin/busybox /bin/dial /image/bin
+for applet in sh cat chmod dd id sleep stat sync touch; do ln -s busybox /image/bin/$applet; done
+tar -C /image -cf /tmp/image.tar .
+must argon share create home --size 512MiB --replicas 1
+must argon share show home
+server=$(echo "$out" | sed -n 's/^address *\([0-9.]*\).*/\1/p'):2049
+
+step "share files between instances and users"
+must argon app run web /tmp/image.tar --instances 2 --stop-timeout 1s --share home:/data -- sleep 9999
+must argon app run user --image web --user 1000 --stop-timeout 1s --share home:/data -- sh -c "$writer" /data/held
+must argon app exec web --instance 1 -- sh -c 'echo one >/data/one'
+expect '^one$' argon app exec web --instance 2 -- sh -c 'echo two >/data/two && cat /data/one'
+expect '^two$' argon app exec web --instance 1 -- cat /data/two
+must argon app exec user -- sh -c 'echo user >/data/user'
+expect '^1000$' argon app exec web --instance 1 -- stat -c %u /data/user
+expect '^0$' argon app exec user -- stat -c %u /data/one
+expect 'Permission denied' argon app exec user -- sh -c 'echo user >/data/one'
+
+step "mount read-only"
+must argon app run reader --image web --stop-timeout 1s --share home:/data,ro -- sleep 9999
+expect '^one$' argon app exec reader -- cat /data/one
+expect 'Read-only file system' argon app exec reader -- touch /data/new
+must argon app rm reader --force --yes
+
+step "connect from a privileged port"
+expect 'connection refused' argon app exec user -- dial 600 "$server"
+expect '^connected' argon app exec web --instance 1 -- dial 600 "$server"
+
+step "protect the host's devices"
+expect 'Read-only file system' argon app exec web --instance 1 -- chmod 600 /dev/null
+expect 'Read-only file system' argon app exec web --instance 1 -- chmod 600 /proc/1/fd/0
+expect '^666$' stat -c %a /dev/null
+must argon app exec user -- sh -c 'echo discarded >/dev/null'
+
+step "restart the file server"
+eventually opened argon app logs user
+must argon app restart home
+must argon app exec user -- touch /dev/shm/signal
+eventually written argon app logs user
+expect '^before after$' argon app exec web --instance 1 -- sh -c 'echo $(cat /data/held)'
+must argon app exec user -- sh -c 'echo again >/data/user'
+expect 'connection refused' argon app exec user -- dial 601 "$server"
+
+step "refuse to remove a share that is in use"
+expect 'user.*web' argon share rm home --yes
+must argon app rm user --force --yes
+
+step "remove instances that wait for a stopped share"
+must argon app run blocked --image web --stop-timeout 1s --share home:/data -- sh -c "$writer" /data/blocked
+eventually opened argon app logs blocked
+must argon app stop home
+must argon app exec blocked -- touch /dev/shm/signal
+sleep 5
+prints written argon app logs blocked && fail "a write to a stopped share completed"
+must argon app rm blocked web --force --yes
+step "wait for the instances to disappear"
+for _ in $(seq 30); do [ -z "$(leftovers)" ] || sleep 1; done
+[ -z "$(leftovers)" ] || fail "left after the removal: $(leftovers)"
+
+step "start an instance while the share is stopped"
+must argon app run late --image web --stop-timeout 1s --share home:/data --no-wait -- sh -c 'cat /data/one && exec sleep 9999'
+eventually 'mount share home' argon app show late
+echo "$out" | grep '^problem'
+step "start the share"
+must argon app start home
+eventually 'one$' argon app logs late
+
+step "remove the share"
+must argon app rm late --force --yes
+must argon share rm home --yes
+step done
