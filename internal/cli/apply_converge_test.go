@@ -22,7 +22,7 @@ const applyFixtures = `
 ---
 {kind: volume, name: data, sizeBytes: 8MiB}
 ---
-{kind: share, name: files, spec: {sizeBytes: 320MiB}}
+{kind: share, name: files, spec: {sizeBytes: 384MiB}}
 ---
 {kind: machine, name: target, image: debian, labels: {key: value}}
 `

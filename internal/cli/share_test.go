@@ -19,7 +19,7 @@ func TestShareRefusals(t *testing.T) {
 		`{kind: share, name: new, spec: {sizeBytes: 100MiB}}`:                                                       "too small",
 		`{kind: share, name: web}`:                                                                                  "already exists",
 		`{kind: share, name: new, snapshotShare: files}`:                                                            "both a source share and a snapshot",
-		`{kind: share, name: files, spec: {sizeBytes: 310MiB}}`:                                                     "cannot shrink",
+		`{kind: share, name: files, spec: {sizeBytes: 320MiB}}`:                                                     "cannot shrink",
 		`{kind: share, name: files, spec: {export: {allow: [{cidr: 10.0.0.1/8}]}}}`:                                 "host bits",
 		`{kind: app, name: new, spec: {template: {container: {imageId: app, export: {}}}}}`:                         "applies only to shares",
 		`{kind: app, name: web, spec: {template: {container: {export: {readOnly: true}}}}}`:                         "applies only to shares",

@@ -98,10 +98,10 @@ func (m Mount) Options() string {
 	return fmt.Sprintf("vers=4.2,hard,proto=%s,addr=%s", protocol, m.Address)
 }
 
-// FstabFields returns the six fields of the mount's entry in fstab(5). An unreachable share does
-// not prevent the client from booting.
+// FstabFields returns the six fields of the mount's entry in fstab(5). With systemd, logins and
+// most services wait for the mount, but an unreachable share only delays the boot.
 func (m Mount) FstabFields() []string {
-	options := m.Options() + ",nosuid,nodev,_netdev,nofail"
+	options := m.Options() + ",nosuid,nodev,_netdev,nofail,x-systemd.before=remote-fs.target"
 	if m.ReadOnly {
 		options += ",ro"
 	}

@@ -36,7 +36,7 @@ func TestAppSharesOnDebian(t *testing.T) {
 			"nft_ct", "nft_chain_nat", "nft_nat", "nft_masq", "nft_limit", "nft_connlimit", "nft_hash", "nft_fib_inet",
 			"nft_reject_inet", "nft_reject_bridge", "nft_meta_bridge", "nf_conntrack_bridge", "nf_conntrack_netlink",
 		},
-		Timeout: 15 * time.Minute,
+		Timeout: 15 * time.Minute, RealTime: true,
 	}
 	t.Log(host.Run(t, appSharesScript))
 }

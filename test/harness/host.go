@@ -35,6 +35,9 @@ type DebianHost struct {
 	Modules []string
 	// Timeout bounds the host's run time. It defaults to three minutes.
 	Timeout time.Duration
+	// RealTime gives the host the real clock. By default its clock counts instructions and skips
+	// sleeps, so that its timing does not depend on the local load.
+	RealTime bool
 }
 
 // Run runs a shell script as root on the host and returns the output. The test fails unless the
@@ -61,13 +64,15 @@ func (h DebianHost) Run(t testing.TB, script string) string {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Timeout, hostTimeout))
 	defer cancel()
-	out, err := exec.CommandContext(
-		// With -icount, the guest's clock counts instructions and skips sleeps, so the guest's
-		// timing does not depend on the host's load.
-		ctx, "qemu-system-x86_64", "-accel", "tcg,thread=single", "-icount", "shift=0,sleep=off", "-cpu", "max,la57=off", "-m", "2048",
+	qemu := []string{
+		"-accel", "tcg,thread=single", "-cpu", "max,la57=off", "-m", "2048",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-kernel", images[0], "-initrd", initial,
 		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check",
-	).CombinedOutput()
+	}
+	if !h.RealTime {
+		qemu = append(qemu, "-icount", "shift=0,sleep=off")
+	}
+	out, err := exec.CommandContext(ctx, "qemu-system-x86_64", qemu...).CombinedOutput()
 	const end = "the script has ended with "
 	if said := string(out); err != nil || !strings.Contains(said, end+"0") {
 		t.Fatalf("on Debian's kernel: %v\n%s", fmt.Sprint(err), said)

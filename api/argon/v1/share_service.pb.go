@@ -26,13 +26,14 @@ const (
 // ShareSpec is the desired configuration of a share.
 type ShareSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The size of the share's volume, in whole MiB and at least 300 MiB. It can only grow. For a new
+	// The size of the share's volume, in whole MiB and at least 320 MiB. It can only grow. For a new
 	// share, 0 means 10 GiB, or the size of the snapshot that the share is created from.
 	SizeBytes uint64 `protobuf:"varint,1,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// The number of replicas, 1 to 3. For a new share, 0 means 2.
 	Replicas uint32 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// The network in which the share has its IP addresses. Requests may also give its name. For a new
-	// share, empty means the default network. It cannot be changed.
+	// share, empty means the default network, or the network of the share that it is cloned from. It
+	// cannot be changed.
 	NetworkId string `protobuf:"bytes,3,opt,name=network_id,json=networkId,proto3" json:"network_id,omitempty"`
 	// The memory limit of the file server, which includes its page cache. For a new share, 0 means
 	// 512 MiB. Changing it restarts the file server.

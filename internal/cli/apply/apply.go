@@ -39,9 +39,9 @@ A document is an API create request with a kind, which is one of
 Omitted fields keep their values. All files are checked before any change is
 made. In a directory, the files that end in .yaml or .yml are read.
 
-Nothing is removed without --prune. With it, the volumes, machines and apps that
-match --selector and are not in the files are listed and, after confirmation,
-removed with their data. Deletion protection is respected.`,
+Nothing is removed without --prune. With it, the volumes, shares, machines and
+apps that match --selector and are not in the files are listed and, after
+confirmation, removed with their data. Deletion protection is respected.`,
 		Example: `  argon apply -f shop.yaml --dry-run    # only print the changes
   argon apply -f shop.yaml
   argon apply -f ./site --prune --selector stack=shop`,

@@ -103,7 +103,7 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	flags.StringVar(&c.req.Cd, "cdrom", "", "insert the ISO `IMAGE` into the CD drive; with --disk and no --image, the disk is empty and the machine boots from the CD")
 	flags.StringVar(&c.req.Floppy, "floppy", "", "insert `IMAGE` into the floppy drive; with --disk and no --image, the disk is empty and the machine boots from the floppy")
 	completion.Flag(sess, cmd, "floppy", completion.ImageNames)
-	flags.StringArrayVar(&c.shares, "share", nil, "mount a share through cloud-init, as `NAME:PATH[,ro]`, such as home:/home (repeatable)")
+	flags.StringArrayVar(&c.shares, "share", nil, "mount a share through cloud-init, as `NAME:PATH[,ro]`, such as home:/mnt/home (repeatable)")
 	c.boot.add(cmd)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	completion.Flag(sess, cmd, "cdrom", completion.ImageNames)

@@ -60,7 +60,7 @@ func (a *accessChange) command(sess *session.Session, cmd *cobra.Command) *cobra
 		if err != nil {
 			return err
 		}
-		return awaitAndPrint(ctx, sess, c, args[0], cliflag.Wait{}, *f)
+		return printShare(ctx, sess, c, args[0], *f)
 	})
 	return cmd
 }

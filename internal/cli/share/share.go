@@ -31,7 +31,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	cmd := command.Group("share", "Manage shared file systems",
 		`  argon share create home --size 100GiB
   argon app run web --image nginx --instances 3 --share home:/var/www
-  argon machine create dev --image debian --share home:/home`,
+  argon machine create dev --image debian --share home:/mnt/home`,
 		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), resizeCommand(sess), snapshotCommand(sess),
 		allowCommand(sess), denyCommand(sess), removeCommand(sess), serveCommand(sess))
 	cmd.Long = `A share is a replicated file system that many apps and machines can mount at

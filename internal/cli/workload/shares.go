@@ -18,7 +18,7 @@ func ParseShares(specs []string) (list []*argonv1.ShareMount, err error) {
 		}
 		switch {
 		case name == "" || path == "":
-			return nil, fmt.Errorf("invalid --share %q (want NAME:PATH[,ro], such as home:/home)", spec)
+			return nil, fmt.Errorf("invalid --share %q (want NAME:PATH[,ro], such as home:/mnt/home)", spec)
 		case mode != "ro" && mode != "rw":
 			return nil, fmt.Errorf("--share %q: unknown option %q (want ro or rw)", spec, mode)
 		}

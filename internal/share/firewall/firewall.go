@@ -7,11 +7,11 @@
 package firewall
 
 import (
-	"slices"
 	"encoding/binary"
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"

@@ -92,6 +92,7 @@ expect '^connected' argon app exec web --instance 1 -- dial 600 "$server"
 step "protect the host's devices"
 expect 'Read-only file system' argon app exec web --instance 1 -- chmod 600 /dev/null
 expect 'Read-only file system' argon app exec web --instance 1 -- chmod 600 /proc/1/fd/0
+expect 'Read-only file system' argon app exec web --instance 1 -- chmod 444 /proc/version
 expect '^666$' stat -c %a /dev/null
 must argon app exec user -- sh -c 'echo discarded >/dev/null'
 

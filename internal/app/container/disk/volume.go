@@ -53,18 +53,25 @@ func (v *volume) grow(ctx context.Context, least int64) error {
 	return err
 }
 
-// sizeOf returns a volume's size. It fails if the volume is smaller than the given minimum, in
+// growTimeout is how long a volume may take to report a size that the catalog already has.
+const growTimeout = 2 * time.Second
+
+// sizeOf returns a volume's size. It fails if the volume stays smaller than the given minimum, in
 // bytes.
 func sizeOf(ctx context.Context, socket string, least int64) (int64, error) {
-	c, err := nbdclient.Dial(ctx, socket, nbdclient.Options{})
-	if err != nil {
-		return 0, fmt.Errorf("query volume size: %w", err)
+	for deadline := time.Now().Add(growTimeout); ; {
+		c, err := nbdclient.Dial(ctx, socket, nbdclient.Options{})
+		if err != nil {
+			return 0, fmt.Errorf("query volume size: %w", err)
+		}
+		c.Abort()
+		if c.Size >= least {
+			return c.Size, nil
+		}
+		if time.Now().After(deadline) || backoff.Sleep(ctx, growTimeout/20) != nil {
+			return 0, fmt.Errorf("volume has not grown yet: it has %d bytes, want at least %d", c.Size, least)
+		}
 	}
-	c.Abort()
-	if c.Size < least {
-		return 0, fmt.Errorf("volume has not grown yet: it has %d bytes, want at least %d", c.Size, least)
-	}
-	return c.Size, nil
 }
 
 // pauses is the backoff between attempts to connect, or to write to a full volume.

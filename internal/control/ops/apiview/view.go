@@ -225,6 +225,9 @@ func Warnings(st *catalog.State) []*argonv1.Hint {
 		w = append(w, store.Warnings(st, v)...)
 	}
 	for _, m := range ops.SortedRecords(&st.Machines) {
+		if record.IsFileServer(m.GetSpec()) && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
+			w = append(w, record.Hintf("share %s is unavailable: %s", m.GetMeta().GetName(), m.GetStatus().GetReason()))
+		}
 		if u := shares.Usage(st, m); record.IsFileServer(m.GetSpec()) && shares.AlmostFull(u) {
 			w = append(w, record.Hintf("share %s is almost full (%s of %s used): resize it or delete files",
 				m.GetMeta().GetName(), humanize.IBytes(u.GetUsedBytes()), humanize.IBytes(u.GetTotalBytes())))

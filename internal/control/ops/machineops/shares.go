@@ -82,7 +82,7 @@ func planShares(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) er
 		case s.GetContainer() != nil:
 			return ops.Errorf(ops.ReasonUnsuitable, "%s is built from a container image and cannot mount share %s: run the image as an app", is, use.GetName())
 		case seed.SetsMounts(s.GetCloudInit().GetUserData()):
-			return ops.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: grant access without a path, and list the share in the user data", is, use.GetName())
+			return ops.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: create the machine without the share, allow it access, and list the share in the user data", is, use.GetName())
 		case s.GetCloudInit() == nil && old == nil:
 			s.CloudInit = &argonv1.CloudInit{Revision: 1}
 		}

@@ -39,7 +39,8 @@ func (s Shares) CreateShare(ctx context.Context, req *argonv1.CreateShareRequest
 		if shares.Named(st, name) != nil {
 			return ops.AlreadyExists(kind, name)
 		}
-		spec := merge(&argonv1.ShareSpec{MemoryBytes: defaultMemory, Export: &argonv1.ShareExport{}}, req.GetSpec())
+		source := shares.Named(st, req.GetSnapshotShare()).GetSpec().GetTemplate()
+		spec := merge(&argonv1.ShareSpec{MemoryBytes: defaultMemory, NetworkId: shares.NetworkID(source), Export: &argonv1.ShareExport{}}, req.GetSpec())
 		if err := checkSpec(name, spec); err != nil {
 			return err
 		}
@@ -176,7 +177,7 @@ func (s Shares) checkRemovable(st *catalog.State, g *argonv1.App, req *argonv1.R
 		return ops.NotFound(kind, is.Name)
 	}
 	if users := shares.Users(st, is.Name); len(users) > 0 {
-		return ops.Errorf(ops.ReasonInUse, "%s is in use by %s: remove the share from each of them first", is, strings.Join(users, ", "))
+		return ops.Errorf(ops.ReasonInUse, "%s is in use by %s: update each app without the share, and deny each machine access, first", is, strings.Join(users, ", "))
 	}
 	if err := ops.CheckUnprotected(kind, g.GetMeta()); err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// minSize is the smallest file system that mkfs.xfs creates.
-	minSize                  = 300 * ops.MiB
+	// minSize leaves a margin above the smallest file system that mkfs.xfs creates, 300 MiB.
+	minSize                  = 320 * ops.MiB
 	minMemory, defaultMemory = 256 * ops.MiB, 512 * ops.MiB
 	maxGrants                = 100
 	// maxIPv6Bits is the longest IPv6 prefix, other than a single address, that Ganesha parses.

@@ -1,8 +1,11 @@
 package shareops
 
 import (
+	"cmp"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
@@ -30,6 +33,9 @@ func view(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
 	}
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
 		v.FileServer, v.Usage = apiview.Machine(st, m), shares.Usage(st, m)
+		if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !record.Running(m) {
+			v.Problem = cmp.Or(v.GetProblem(), m.GetStatus().GetReason())
+		}
 		for _, a := range shares.Addresses(m, spec.GetNetworkId()) {
 			v.Addresses = append(v.Addresses, a.String())
 		}

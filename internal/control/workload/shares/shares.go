@@ -5,17 +5,17 @@
 package shares
 
 import (
-	"strings"
 	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/share"
-	"github.com/argon-cluster/argon/internal/catalog/ipam"
 )
 
 // VolumeName returns the name of a share's volume.

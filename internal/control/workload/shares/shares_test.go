@@ -1,8 +1,8 @@
 package shares
 
 import (
-	"net/netip"
 	"fmt"
+	"net/netip"
 	"slices"
 	"testing"
 
