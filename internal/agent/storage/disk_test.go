@@ -10,6 +10,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -51,7 +52,7 @@ func TestVolumesOnADiskOfTheirOwn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u, err := Space{&Disks{host: d}, &mirror.Store{Replicas: store}, dir, nil}.Measure()
+	u, err := Space{&Disks{host: d}, &mirror.Store{Replicas: store}, dir, nil, func() []*argonv1.ShareUsage { return nil }}.Measure()
 	if err != nil || u.GetDisks()[0].GetTotalBytes() != 64<<20 || d.All()[0].State().GetProblem() != "" {
 		t.Errorf("usage = %v, disk state = %v, err = %v", u, d.All()[0].State(), err)
 	}
