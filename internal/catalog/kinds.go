@@ -22,6 +22,7 @@ const (
 	KindFirewallRule = "firewall-rule"
 	KindApp          = "app"
 	KindSecret       = "secret"
+	KindStore        = "store"
 	KindClient       = "client"
 	KindLease        = "lease"
 	KindVolumeStatus = "volume-status"
@@ -88,6 +89,12 @@ var (
 		func(r *argonv1.Secret) **argonv1.Meta { return &r.Meta }).
 		in(func(st *State) *Records[*argonv1.Secret] { return &st.Secrets }, secretLinks).
 		private(privacy[*argonv1.Secret]{redact: redactSecret})
+	stores = named(KindStore,
+		func() *argonv1.Store { return &argonv1.Store{} },
+		func(r *argonv1.Store) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, storeLinks).
+		global(always, linkedIDs(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, anyStore)).
+		asLeaf()
 
 	// clients holds client certificates. Two certificates of the same client share a name.
 	clients = descriptor[*argonv1.ClientCertificate]{
@@ -150,7 +157,7 @@ var (
 )
 
 // kinds lists every descriptor.
-var kinds = []kind{servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, clients, tokens, leases, volumeStatus, usage}
+var kinds = []kind{servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, stores, clients, tokens, leases, volumeStatus, usage}
 
 // NamedKinds returns the kinds whose records have a Meta. Users address these records by name.
 func NamedKinds() (names []string) {

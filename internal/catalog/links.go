@@ -27,6 +27,7 @@ func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
 func toSecret(name string) string                { return "secret/" + name }
 func toShare(name string) string                 { return "share/" + name }
+func toStore(name string) string                 { return "store/" + name }
 func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
 func toMAC(mac string) string                    { return "mac/" + mac }
@@ -48,6 +49,7 @@ const (
 	linkEtcdMember = "seated"
 	ofNIC          = "of-card"
 	anyApp         = "app" // every app has this link, whereas the links above are conditional
+	anyStore       = "store"
 )
 
 func serverLinks(s *argonv1.Server) []string {
@@ -81,6 +83,9 @@ func volumeLinks(v *argonv1.Volume) []string {
 	}
 	if a := v.GetAttachment(); a != nil {
 		links = append(links, toServer(a.GetServerId()))
+	}
+	if name := v.GetStoreName(); name != "" {
+		links = append(links, toStore(name))
 	}
 	if b := v.GetBase(); b.GetImageId() != "" {
 		links = append(links, toImage(b.GetImageId()))
@@ -207,6 +212,8 @@ func usedSecrets(s *argonv1.MachineSpec) (links []string) {
 	}
 	return links
 }
+
+func storeLinks(s *argonv1.Store) []string { return []string{anyStore, toName(s.GetMeta().GetName())} }
 
 func firewallLinks(r *argonv1.FirewallRule) []string {
 	return []string{toName(r.GetMeta().GetName()), toNetwork(r.GetSpec().GetNetworkId())}
@@ -364,6 +371,11 @@ func (st *State) MachinesPublished() iter.Seq[*argonv1.Machine] { return st.Mach
 // VolumesOn yields the volumes that are attached to a server or have a replica on it, in any state.
 func (st *State) VolumesOn(serverID string) iter.Seq[*argonv1.Volume] {
 	return st.Volumes.Linked(toServer(serverID))
+}
+
+// VolumesIn yields the volumes that have data in the named store. It does not cover the built-in stores.
+func (st *State) VolumesIn(store string) iter.Seq[*argonv1.Volume] {
+	return st.Volumes.Linked(toStore(store))
 }
 
 // VolumesMoving yields the volumes that have a replica being moved for rebalancing.

@@ -30,6 +30,7 @@ type State struct {
 	Firewall     Records[*argonv1.FirewallRule]
 	Apps         Records[*argonv1.App]
 	Secrets      Records[*argonv1.Secret]
+	Stores       Records[*argonv1.Store]
 	Usage        Records[*argonv1.Usage]
 	// Clients holds the certificates of remote administrators, by serial number.
 	Clients Records[*argonv1.ClientCertificate]

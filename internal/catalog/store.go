@@ -59,6 +59,7 @@ type Store struct {
 	Firewall *Table[*argonv1.FirewallRule]
 	Apps     *Table[*argonv1.App]
 	Secrets  *Table[*argonv1.Secret]
+	Stores   *Table[*argonv1.Store]
 	Tokens   *Table[*argonv1.Token]
 	Events   *Events
 	// Audit is the log of who made which request. It is separate from Events so that a burst of
@@ -163,6 +164,7 @@ func newStore(e etcd) *Store {
 		Firewall:    &Table[*argonv1.FirewallRule]{e, firewall},
 		Apps:        &Table[*argonv1.App]{e, apps},
 		Secrets:     &Table[*argonv1.Secret]{e, secrets},
+		Stores:      &Table[*argonv1.Store]{e, stores},
 		Checkpoints: &Table[*argonv1.Checkpoint]{e, checkpoints},
 		Clients:     &Table[*argonv1.ClientCertificate]{e, clients},
 		Tokens:      &Table[*argonv1.Token]{e, tokens},

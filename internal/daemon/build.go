@@ -17,6 +17,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/app"
+	"github.com/argon-cluster/argon/internal/agent/cephclient"
 	"github.com/argon-cluster/argon/internal/agent/fence"
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
 	"github.com/argon-cluster/argon/internal/agent/imagestore"
@@ -91,6 +92,7 @@ type memberParts struct {
 	apps       *app.Services
 	appEtcd    func(context.Context) (*clientv3.Client, error)
 	secrets    *secrets.Manager
+	ceph       *cephclient.Clients
 	gate       *lease.Gate
 	fence      *fence.Coordinator
 	data       *dataport.Port
@@ -121,6 +123,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.closed = publish.NewClosed(func() string { return cmp.Or(m.view.State().Servers.Get(id).GetMeta().GetName(), id) }, m.events)
 	m.peers = peer.NewClients(func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) }, s.member.ClientTLS, s.member.Paths)
 	m.secrets = secrets.New(id, secret.Dir(s.paths.dir), m.store, m.view, m.peers, s.Log)
+	m.ceph = cephclient.New(s.paths.cephClients(), m.store, m.view, m.secrets.Keys())
 	downloads := &http.Client{Transport: fetch.NewTransport(func() fetch.Policy { return imagestore.ImportPolicy(m.view.State()) })}
 	m.appImages, err = imagestore.NewApps(imagestore.AppOptions{
 		Dir: s.paths.apps(), Spool: s.paths.spool(), Kernels: []string{s.paths.kernel(), "/"}, Transport: downloads.Transport,

@@ -29,6 +29,7 @@ func LogDir(dir string) string { return filepath.Join(dir, "log") }
 
 func (p paths) adminSocket() string  { return filepath.Join(p.runDir, "admin.sock") }
 func (p paths) lastKnown() string    { return filepath.Join(p.runDir, "last-known.json") }
+func (p paths) cephClients() string  { return filepath.Join(p.runDir, "ceph-clients") }
 func (p paths) images() string       { return filepath.Join(p.dir, "images") }
 func (p paths) volumes() string      { return filepath.Join(p.dir, "volumes") }
 func (p paths) local() string        { return filepath.Join(p.volumes(), localDir) }

@@ -652,7 +652,9 @@ type Settings struct {
 	// and private addresses are non-public, and so is a server's own address. Each entry is an IP
 	// address, a CIDR prefix or a host name, with an optional port, such as "registry.lan:5000". If
 	// the list is empty, only public addresses are allowed.
-	ImportAllow   []string `protobuf:"bytes,70,rep,name=import_allow,json=importAllow,proto3" json:"import_allow,omitempty"`
+	ImportAllow []string `protobuf:"bytes,70,rep,name=import_allow,json=importAllow,proto3" json:"import_allow,omitempty"`
+	// The name of the Store for new volumes and shares that do not name one. Empty means the mirror.
+	DefaultStore  string `protobuf:"bytes,71,opt,name=default_store,json=defaultStore,proto3" json:"default_store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -783,6 +785,13 @@ func (x *Settings) GetImportAllow() []string {
 		return x.ImportAllow
 	}
 	return nil
+}
+
+func (x *Settings) GetDefaultStore() string {
+	if x != nil {
+		return x.DefaultStore
+	}
+	return ""
 }
 
 type Token struct {
@@ -1070,7 +1079,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\rAppEtcdMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\xa0\x05\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\xc5\x05\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -1087,7 +1096,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x18balance_bytes_per_second\x18\n" +
 	" \x01(\x04R\x15balanceBytesPerSecond\x12,\n" +
 	"\x12balance_link_moves\x18\v \x01(\rR\x10balanceLinkMoves\x12!\n" +
-	"\fimport_allow\x18F \x03(\tR\vimportAllow\"\xba\x02\n" +
+	"\fimport_allow\x18F \x03(\tR\vimportAllow\x12#\n" +
+	"\rdefault_store\x18G \x01(\tR\fdefaultStore\"\xba\x02\n" +
 	"\x05Token\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
 	"\vsecret_hash\x18\x02 \x01(\fB\x03\x80\x01\x01R\n" +

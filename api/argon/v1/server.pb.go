@@ -42,6 +42,8 @@ const (
 	Capability_CAPABILITY_NFS_SERVER Capability = 5
 	// The server's kernel has an NFS client, so app instances on the server can mount shares.
 	Capability_CAPABILITY_NFS_CLIENT Capability = 6
+	// The server has Ceph's client programs and QEMU's RBD driver, and can attach volumes in Ceph.
+	Capability_CAPABILITY_RBD_CLIENT Capability = 7
 )
 
 // Enum value maps for Capability.
@@ -54,6 +56,7 @@ var (
 		4: "CAPABILITY_TPM",
 		5: "CAPABILITY_NFS_SERVER",
 		6: "CAPABILITY_NFS_CLIENT",
+		7: "CAPABILITY_RBD_CLIENT",
 	}
 	Capability_value = map[string]int32{
 		"CAPABILITY_UNSPECIFIED": 0,
@@ -63,6 +66,7 @@ var (
 		"CAPABILITY_TPM":         4,
 		"CAPABILITY_NFS_SERVER":  5,
 		"CAPABILITY_NFS_CLIENT":  6,
+		"CAPABILITY_RBD_CLIENT":  7,
 	}
 )
 
@@ -1757,7 +1761,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xbc\x01\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xd7\x01\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -1766,7 +1770,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x15CAPABILITY_CONTAINERS\x10\x03\x12\x12\n" +
 	"\x0eCAPABILITY_TPM\x10\x04\x12\x19\n" +
 	"\x15CAPABILITY_NFS_SERVER\x10\x05\x12\x19\n" +
-	"\x15CAPABILITY_NFS_CLIENT\x10\x06*M\n" +
+	"\x15CAPABILITY_NFS_CLIENT\x10\x06\x12\x19\n" +
+	"\x15CAPABILITY_RBD_CLIENT\x10\a*M\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +

@@ -24,6 +24,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// RbdImageState is the stage of an RBD image's lifecycle. It only advances.
+type RbdImageState int32
+
+const (
+	RbdImageState_RBD_IMAGE_STATE_UNSPECIFIED RbdImageState = 0
+	RbdImageState_RBD_IMAGE_STATE_CREATING    RbdImageState = 1
+	RbdImageState_RBD_IMAGE_STATE_READY       RbdImageState = 2
+	RbdImageState_RBD_IMAGE_STATE_REMOVING    RbdImageState = 3
+)
+
+// Enum value maps for RbdImageState.
+var (
+	RbdImageState_name = map[int32]string{
+		0: "RBD_IMAGE_STATE_UNSPECIFIED",
+		1: "RBD_IMAGE_STATE_CREATING",
+		2: "RBD_IMAGE_STATE_READY",
+		3: "RBD_IMAGE_STATE_REMOVING",
+	}
+	RbdImageState_value = map[string]int32{
+		"RBD_IMAGE_STATE_UNSPECIFIED": 0,
+		"RBD_IMAGE_STATE_CREATING":    1,
+		"RBD_IMAGE_STATE_READY":       2,
+		"RBD_IMAGE_STATE_REMOVING":    3,
+	}
+)
+
+func (x RbdImageState) Enum() *RbdImageState {
+	p := new(RbdImageState)
+	*p = x
+	return p
+}
+
+func (x RbdImageState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RbdImageState) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_volume_proto_enumTypes[0].Descriptor()
+}
+
+func (RbdImageState) Type() protoreflect.EnumType {
+	return &file_argon_v1_volume_proto_enumTypes[0]
+}
+
+func (x RbdImageState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RbdImageState.Descriptor instead.
+func (RbdImageState) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{0}
+}
+
 // VolumeTrust records who has had block-level write access to a volume. A crafted file
 // system can exploit the kernel that mounts it, so containers get trusted volumes only.
 type VolumeTrust int32
@@ -62,11 +115,11 @@ func (x VolumeTrust) String() string {
 }
 
 func (VolumeTrust) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[1].Descriptor()
 }
 
 func (VolumeTrust) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[0]
+	return &file_argon_v1_volume_proto_enumTypes[1]
 }
 
 func (x VolumeTrust) Number() protoreflect.EnumNumber {
@@ -75,7 +128,7 @@ func (x VolumeTrust) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumeTrust.Descriptor instead.
 func (VolumeTrust) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
 // Medium is the kind of device that a volume backs in its machine.
@@ -127,11 +180,11 @@ func (x Medium) String() string {
 }
 
 func (Medium) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[2].Descriptor()
 }
 
 func (Medium) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[1]
+	return &file_argon_v1_volume_proto_enumTypes[2]
 }
 
 func (x Medium) Number() protoreflect.EnumNumber {
@@ -140,7 +193,7 @@ func (x Medium) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Medium.Descriptor instead.
 func (Medium) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
 }
 
 // VolumeStore is a storage engine for volumes.
@@ -152,6 +205,8 @@ const (
 	VolumeStore_VOLUME_STORE_MIRROR VolumeStore = 1
 	// One file on one server. Its only replica never moves.
 	VolumeStore_VOLUME_STORE_LOCAL VolumeStore = 2
+	// An RBD image in the Ceph store that Volume.store_name names.
+	VolumeStore_VOLUME_STORE_CEPH VolumeStore = 3
 )
 
 // Enum value maps for VolumeStore.
@@ -160,11 +215,13 @@ var (
 		0: "VOLUME_STORE_UNSPECIFIED",
 		1: "VOLUME_STORE_MIRROR",
 		2: "VOLUME_STORE_LOCAL",
+		3: "VOLUME_STORE_CEPH",
 	}
 	VolumeStore_value = map[string]int32{
 		"VOLUME_STORE_UNSPECIFIED": 0,
 		"VOLUME_STORE_MIRROR":      1,
 		"VOLUME_STORE_LOCAL":       2,
+		"VOLUME_STORE_CEPH":        3,
 	}
 )
 
@@ -179,11 +236,11 @@ func (x VolumeStore) String() string {
 }
 
 func (VolumeStore) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[3].Descriptor()
 }
 
 func (VolumeStore) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[2]
+	return &file_argon_v1_volume_proto_enumTypes[3]
 }
 
 func (x VolumeStore) Number() protoreflect.EnumNumber {
@@ -192,7 +249,7 @@ func (x VolumeStore) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumeStore.Descriptor instead.
 func (VolumeStore) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
 type ReplicaState int32
@@ -238,11 +295,11 @@ func (x ReplicaState) String() string {
 }
 
 func (ReplicaState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[4].Descriptor()
 }
 
 func (ReplicaState) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[3]
+	return &file_argon_v1_volume_proto_enumTypes[4]
 }
 
 func (x ReplicaState) Number() protoreflect.EnumNumber {
@@ -251,7 +308,7 @@ func (x ReplicaState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReplicaState.Descriptor instead.
 func (ReplicaState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 // SnapshotConsistency is the state of the file systems in a snapshot.
@@ -291,11 +348,11 @@ func (x SnapshotConsistency) String() string {
 }
 
 func (SnapshotConsistency) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[5].Descriptor()
 }
 
 func (SnapshotConsistency) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[4]
+	return &file_argon_v1_volume_proto_enumTypes[5]
 }
 
 func (x SnapshotConsistency) Number() protoreflect.EnumNumber {
@@ -304,7 +361,7 @@ func (x SnapshotConsistency) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SnapshotConsistency.Descriptor instead.
 func (SnapshotConsistency) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 type SnapshotState int32
@@ -341,11 +398,11 @@ func (x SnapshotState) String() string {
 }
 
 func (SnapshotState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[6].Descriptor()
 }
 
 func (SnapshotState) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[5]
+	return &file_argon_v1_volume_proto_enumTypes[6]
 }
 
 func (x SnapshotState) Number() protoreflect.EnumNumber {
@@ -354,7 +411,7 @@ func (x SnapshotState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SnapshotState.Descriptor instead.
 func (SnapshotState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 // VolumeCondition describes whether a primary is serving I/O.
@@ -400,11 +457,11 @@ func (x VolumeCondition) String() string {
 }
 
 func (VolumeCondition) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_proto_enumTypes[6].Descriptor()
+	return file_argon_v1_volume_proto_enumTypes[7].Descriptor()
 }
 
 func (VolumeCondition) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_proto_enumTypes[6]
+	return &file_argon_v1_volume_proto_enumTypes[7]
 }
 
 func (x VolumeCondition) Number() protoreflect.EnumNumber {
@@ -413,7 +470,7 @@ func (x VolumeCondition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumeCondition.Descriptor instead.
 func (VolumeCondition) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 type Volume struct {
@@ -469,7 +526,17 @@ type Volume struct {
 	Storage *Storage `protobuf:"bytes,24,opt,name=storage,proto3" json:"storage,omitempty"`
 	// Identifies the daemon process that is importing data into the volume. The controller removes
 	// the volume if that process exits before the import finishes.
-	TemporaryFor  *DaemonRun `protobuf:"bytes,25,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
+	TemporaryFor *DaemonRun `protobuf:"bytes,25,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
+	// The name of the Store that holds the volume. Empty for the built-in stores.
+	StoreName string `protobuf:"bytes,26,opt,name=store_name,json=storeName,proto3" json:"store_name,omitempty"`
+	// The volume's images in Ceph stores. Besides the image that holds the volume, the list can have
+	// the target of a move and images that are being deleted.
+	RbdImages []*RbdImage `protobuf:"bytes,27,rep,name=rbd_images,json=rbdImages,proto3" json:"rbd_images,omitempty"`
+	// The server that creates and deletes the RBD images, and attaches the volume for background work.
+	// The controller chooses it. Empty if the volume has no RBD image, or if no server is suitable.
+	MaintenanceServerId string `protobuf:"bytes,28,opt,name=maintenance_server_id,json=maintenanceServerId,proto3" json:"maintenance_server_id,omitempty"`
+	// Set while the volume is moving to another store.
+	Move          *VolumeMove `protobuf:"bytes,29,opt,name=move,proto3" json:"move,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -686,20 +753,218 @@ func (x *Volume) GetTemporaryFor() *DaemonRun {
 	return nil
 }
 
+func (x *Volume) GetStoreName() string {
+	if x != nil {
+		return x.StoreName
+	}
+	return ""
+}
+
+func (x *Volume) GetRbdImages() []*RbdImage {
+	if x != nil {
+		return x.RbdImages
+	}
+	return nil
+}
+
+func (x *Volume) GetMaintenanceServerId() string {
+	if x != nil {
+		return x.MaintenanceServerId
+	}
+	return ""
+}
+
+func (x *Volume) GetMove() *VolumeMove {
+	if x != nil {
+		return x.Move
+	}
+	return nil
+}
+
+// RbdImage is an image in the pool of a Ceph store.
+type RbdImage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The image's name in the pool. It is never reused.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the Store.
+	Store string        `protobuf:"bytes,2,opt,name=store,proto3" json:"store,omitempty"`
+	State RbdImageState `protobuf:"varint,3,opt,name=state,proto3,enum=argon.v1.RbdImageState" json:"state,omitempty"`
+	// Why the last attempt to create, flatten or delete the image or one of its snapshots failed.
+	Problem string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The Ceph address of the client that may write to the image. It is recorded before the client's
+	// first write, and must be blocklisted before another client opens the image.
+	Client string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
+	// The generations of the snapshots that may exist in Ceph. Those that no Snapshot has are deleted.
+	SnapshotGenerations []uint64 `protobuf:"varint,6,rep,packed,name=snapshot_generations,json=snapshotGenerations,proto3" json:"snapshot_generations,omitempty"`
+	// The ID of the Argon image that this image is a clone of, until it is flattened.
+	BaseImageId   string `protobuf:"bytes,7,opt,name=base_image_id,json=baseImageId,proto3" json:"base_image_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RbdImage) Reset() {
+	*x = RbdImage{}
+	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RbdImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RbdImage) ProtoMessage() {}
+
+func (x *RbdImage) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RbdImage.ProtoReflect.Descriptor instead.
+func (*RbdImage) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RbdImage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RbdImage) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *RbdImage) GetState() RbdImageState {
+	if x != nil {
+		return x.State
+	}
+	return RbdImageState_RBD_IMAGE_STATE_UNSPECIFIED
+}
+
+func (x *RbdImage) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *RbdImage) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *RbdImage) GetSnapshotGenerations() []uint64 {
+	if x != nil {
+		return x.SnapshotGenerations
+	}
+	return nil
+}
+
+func (x *RbdImage) GetBaseImageId() string {
+	if x != nil {
+		return x.BaseImageId
+	}
+	return ""
+}
+
+// VolumeMove is a request to move a volume to another store. The source holds every acknowledged
+// write until the primary switches to the target.
+type VolumeMove struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The target: "mirror" or the name of a Store.
+	Store string `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	// Identifies the attempt that is copying to the target. It is 0 while the target is still blank.
+	Attempt uint64 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// Why the last attempt failed, or why the next one cannot start.
+	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeMove) Reset() {
+	*x = VolumeMove{}
+	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeMove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeMove) ProtoMessage() {}
+
+func (x *VolumeMove) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeMove.ProtoReflect.Descriptor instead.
+func (*VolumeMove) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *VolumeMove) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *VolumeMove) GetAttempt() uint64 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *VolumeMove) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 // Storage constrains the placement of a volume's replicas.
 type Storage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Use only disks of this class. Empty allows any class.
 	Class string `protobuf:"bytes,1,opt,name=class,proto3" json:"class,omitempty"`
 	// Use only servers that have all these labels.
-	ServerLabels  map[string]string `protobuf:"bytes,2,rep,name=server_labels,json=serverLabels,proto3" json:"server_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	ServerLabels map[string]string `protobuf:"bytes,2,rep,name=server_labels,json=serverLabels,proto3" json:"server_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The store: "mirror", "local" or the name of a Store. If it is empty, a clone of a snapshot gets
+	// its parent's store, a volume with a replica count or with constraints gets the mirror, and any
+	// other new volume gets the cluster's default store. In SetVolume, another store starts a move,
+	// and the current store cancels one. The field is not set in a volume's record.
+	Store         string `protobuf:"bytes,3,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Storage) Reset() {
 	*x = Storage{}
-	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	mi := &file_argon_v1_volume_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +976,7 @@ func (x *Storage) String() string {
 func (*Storage) ProtoMessage() {}
 
 func (x *Storage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	mi := &file_argon_v1_volume_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +989,7 @@ func (x *Storage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Storage.ProtoReflect.Descriptor instead.
 func (*Storage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Storage) GetClass() string {
@@ -739,6 +1004,13 @@ func (x *Storage) GetServerLabels() map[string]string {
 		return x.ServerLabels
 	}
 	return nil
+}
+
+func (x *Storage) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
 }
 
 type Replica struct {
@@ -780,7 +1052,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +1064,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +1077,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Replica) GetId() uint32 {
@@ -936,7 +1208,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1220,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1233,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Snapshot) GetId() uint32 {
@@ -1067,7 +1339,7 @@ type DaemonRun struct {
 
 func (x *DaemonRun) Reset() {
 	*x = DaemonRun{}
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1079,7 +1351,7 @@ func (x *DaemonRun) String() string {
 func (*DaemonRun) ProtoMessage() {}
 
 func (x *DaemonRun) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1092,7 +1364,7 @@ func (x *DaemonRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DaemonRun.ProtoReflect.Descriptor instead.
 func (*DaemonRun) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DaemonRun) GetServerId() string {
@@ -1126,7 +1398,7 @@ type Base struct {
 
 func (x *Base) Reset() {
 	*x = Base{}
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1138,7 +1410,7 @@ func (x *Base) String() string {
 func (*Base) ProtoMessage() {}
 
 func (x *Base) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1151,7 +1423,7 @@ func (x *Base) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Base.ProtoReflect.Descriptor instead.
 func (*Base) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Base) GetImageId() string {
@@ -1201,7 +1473,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1485,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1498,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Scrub) GetRequested() uint64 {
@@ -1292,7 +1564,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1576,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1589,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Attachment) GetServerId() string {
@@ -1371,13 +1643,15 @@ type VolumeStatus struct {
 	RollbackTotalBytes uint64 `protobuf:"varint,8,opt,name=rollback_total_bytes,json=rollbackTotalBytes,proto3" json:"rollback_total_bytes,omitempty"`
 	// The snapshot that scrubbed_bytes refers to. Empty means the volume itself.
 	ScrubbedSnapshot string `protobuf:"bytes,9,opt,name=scrubbed_snapshot,json=scrubbedSnapshot,proto3" json:"scrubbed_snapshot,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The progress of a move to another store, in bytes of the volume.
+	MovedBytes    uint64 `protobuf:"varint,10,opt,name=moved_bytes,json=movedBytes,proto3" json:"moved_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeStatus) Reset() {
 	*x = VolumeStatus{}
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1663,7 @@ func (x *VolumeStatus) String() string {
 func (*VolumeStatus) ProtoMessage() {}
 
 func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1676,7 @@ func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatus.ProtoReflect.Descriptor instead.
 func (*VolumeStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumeStatus) GetVolumeId() string {
@@ -1468,6 +1742,13 @@ func (x *VolumeStatus) GetScrubbedSnapshot() string {
 	return ""
 }
 
+func (x *VolumeStatus) GetMovedBytes() uint64 {
+	if x != nil {
+		return x.MovedBytes
+	}
+	return 0
+}
+
 type ResyncProgress struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	ReplicaId  uint32                 `protobuf:"varint,1,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
@@ -1482,7 +1763,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_argon_v1_volume_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1775,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1788,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResyncProgress) GetReplicaId() uint32 {
@@ -1561,7 +1842,7 @@ type ReplicaUsage struct {
 
 func (x *ReplicaUsage) Reset() {
 	*x = ReplicaUsage{}
-	mi := &file_argon_v1_volume_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1573,7 +1854,7 @@ func (x *ReplicaUsage) String() string {
 func (*ReplicaUsage) ProtoMessage() {}
 
 func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1586,7 +1867,7 @@ func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaUsage.ProtoReflect.Descriptor instead.
 func (*ReplicaUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReplicaUsage) GetVolumeId() string {
@@ -1628,7 +1909,7 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfc\a\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\t\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -1662,10 +1943,30 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\x05trust\x18( \x01(\x0e2\x15.argon.v1.VolumeTrustR\x05trust\x12!\n" +
 	"\ffloppy_bytes\x18\x17 \x01(\x04R\vfloppyBytes\x12+\n" +
 	"\astorage\x18\x18 \x01(\v2\x11.argon.v1.StorageR\astorage\x128\n" +
-	"\rtemporary_for\x18\x19 \x01(\v2\x13.argon.v1.DaemonRunR\ftemporaryFor\"\xaa\x01\n" +
+	"\rtemporary_for\x18\x19 \x01(\v2\x13.argon.v1.DaemonRunR\ftemporaryFor\x12\x1d\n" +
+	"\n" +
+	"store_name\x18\x1a \x01(\tR\tstoreName\x121\n" +
+	"\n" +
+	"rbd_images\x18\x1b \x03(\v2\x12.argon.v1.RbdImageR\trbdImages\x122\n" +
+	"\x15maintenance_server_id\x18\x1c \x01(\tR\x13maintenanceServerId\x12(\n" +
+	"\x04move\x18\x1d \x01(\v2\x14.argon.v1.VolumeMoveR\x04move\"\xec\x01\n" +
+	"\bRbdImage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05store\x18\x02 \x01(\tR\x05store\x12-\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x17.argon.v1.RbdImageStateR\x05state\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x16\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\x121\n" +
+	"\x14snapshot_generations\x18\x06 \x03(\x04R\x13snapshotGenerations\x12\"\n" +
+	"\rbase_image_id\x18\a \x01(\tR\vbaseImageId\"V\n" +
+	"\n" +
+	"VolumeMove\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\tR\x05store\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x04R\aattempt\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xc0\x01\n" +
 	"\aStorage\x12\x14\n" +
 	"\x05class\x18\x01 \x01(\tR\x05class\x12H\n" +
-	"\rserver_labels\x18\x02 \x03(\v2#.argon.v1.Storage.ServerLabelsEntryR\fserverLabels\x1a?\n" +
+	"\rserver_labels\x18\x02 \x03(\v2#.argon.v1.Storage.ServerLabelsEntryR\fserverLabels\x12\x14\n" +
+	"\x05store\x18\x03 \x01(\tR\x05store\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x03\n" +
@@ -1736,7 +2037,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"machine_id\x18\x02 \x01(\tR\tmachineId\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1c\n" +
 	"\tconnected\x18\x04 \x01(\bR\tconnected\x12!\n" +
-	"\frequested_by\x18\x05 \x01(\tR\vrequestedBy\"\x9c\x03\n" +
+	"\frequested_by\x18\x05 \x01(\tR\vrequestedBy\"\xbd\x03\n" +
 	"\fVolumeStatus\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x127\n" +
 	"\tcondition\x18\x02 \x01(\x0e2\x19.argon.v1.VolumeConditionR\tcondition\x12\x16\n" +
@@ -1746,7 +2047,10 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\x0escrubbed_bytes\x18\x06 \x01(\x04R\rscrubbedBytes\x12.\n" +
 	"\x13rollback_done_bytes\x18\a \x01(\x04R\x11rollbackDoneBytes\x120\n" +
 	"\x14rollback_total_bytes\x18\b \x01(\x04R\x12rollbackTotalBytes\x12+\n" +
-	"\x11scrubbed_snapshot\x18\t \x01(\tR\x10scrubbedSnapshot\"\xc1\x01\n" +
+	"\x11scrubbed_snapshot\x18\t \x01(\tR\x10scrubbedSnapshot\x12\x1f\n" +
+	"\vmoved_bytes\x18\n" +
+	" \x01(\x04R\n" +
+	"movedBytes\"\xc1\x01\n" +
 	"\x0eResyncProgress\x12\x1d\n" +
 	"\n" +
 	"replica_id\x18\x01 \x01(\rR\treplicaId\x12\x1d\n" +
@@ -1763,7 +2067,12 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x04R\tusedBytes\x12%\n" +
 	"\x0esnapshot_bytes\x18\x04 \x01(\x04R\rsnapshotBytes\x12'\n" +
-	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes*a\n" +
+	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes*\x87\x01\n" +
+	"\rRbdImageState\x12\x1f\n" +
+	"\x1bRBD_IMAGE_STATE_UNSPECIFIED\x10\x00\x12\x1c\n" +
+	"\x18RBD_IMAGE_STATE_CREATING\x10\x01\x12\x19\n" +
+	"\x15RBD_IMAGE_STATE_READY\x10\x02\x12\x1c\n" +
+	"\x18RBD_IMAGE_STATE_REMOVING\x10\x03*a\n" +
 	"\vVolumeTrust\x12\x1c\n" +
 	"\x18VOLUME_TRUST_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16VOLUME_TRUST_UNTRUSTED\x10\x01\x12\x18\n" +
@@ -1775,11 +2084,12 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\x16MEDIUM_SECURE_FIRMWARE\x10\x03\x12\x0e\n" +
 	"\n" +
 	"MEDIUM_TPM\x10\x04\x12\x11\n" +
-	"\rMEDIUM_FLOPPY\x10\x05*\\\n" +
+	"\rMEDIUM_FLOPPY\x10\x05*s\n" +
 	"\vVolumeStore\x12\x1c\n" +
 	"\x18VOLUME_STORE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13VOLUME_STORE_MIRROR\x10\x01\x12\x16\n" +
-	"\x12VOLUME_STORE_LOCAL\x10\x02*\x9f\x01\n" +
+	"\x12VOLUME_STORE_LOCAL\x10\x02\x12\x15\n" +
+	"\x11VOLUME_STORE_CEPH\x10\x03*\x9f\x01\n" +
 	"\fReplicaState\x12\x1d\n" +
 	"\x19REPLICA_STATE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16REPLICA_STATE_CREATING\x10\x01\x12\x19\n" +
@@ -1813,63 +2123,69 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_proto_rawDescData
 }
 
-var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_argon_v1_volume_proto_goTypes = []any{
-	(VolumeTrust)(0),              // 0: argon.v1.VolumeTrust
-	(Medium)(0),                   // 1: argon.v1.Medium
-	(VolumeStore)(0),              // 2: argon.v1.VolumeStore
-	(ReplicaState)(0),             // 3: argon.v1.ReplicaState
-	(SnapshotConsistency)(0),      // 4: argon.v1.SnapshotConsistency
-	(SnapshotState)(0),            // 5: argon.v1.SnapshotState
-	(VolumeCondition)(0),          // 6: argon.v1.VolumeCondition
-	(*Volume)(nil),                // 7: argon.v1.Volume
-	(*Storage)(nil),               // 8: argon.v1.Storage
-	(*Replica)(nil),               // 9: argon.v1.Replica
-	(*Snapshot)(nil),              // 10: argon.v1.Snapshot
-	(*DaemonRun)(nil),             // 11: argon.v1.DaemonRun
-	(*Base)(nil),                  // 12: argon.v1.Base
-	(*Scrub)(nil),                 // 13: argon.v1.Scrub
-	(*Attachment)(nil),            // 14: argon.v1.Attachment
-	(*VolumeStatus)(nil),          // 15: argon.v1.VolumeStatus
-	(*ResyncProgress)(nil),        // 16: argon.v1.ResyncProgress
-	(*ReplicaUsage)(nil),          // 17: argon.v1.ReplicaUsage
-	nil,                           // 18: argon.v1.Storage.ServerLabelsEntry
-	nil,                           // 19: argon.v1.Snapshot.LabelsEntry
-	(*Meta)(nil),                  // 20: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(RbdImageState)(0),            // 0: argon.v1.RbdImageState
+	(VolumeTrust)(0),              // 1: argon.v1.VolumeTrust
+	(Medium)(0),                   // 2: argon.v1.Medium
+	(VolumeStore)(0),              // 3: argon.v1.VolumeStore
+	(ReplicaState)(0),             // 4: argon.v1.ReplicaState
+	(SnapshotConsistency)(0),      // 5: argon.v1.SnapshotConsistency
+	(SnapshotState)(0),            // 6: argon.v1.SnapshotState
+	(VolumeCondition)(0),          // 7: argon.v1.VolumeCondition
+	(*Volume)(nil),                // 8: argon.v1.Volume
+	(*RbdImage)(nil),              // 9: argon.v1.RbdImage
+	(*VolumeMove)(nil),            // 10: argon.v1.VolumeMove
+	(*Storage)(nil),               // 11: argon.v1.Storage
+	(*Replica)(nil),               // 12: argon.v1.Replica
+	(*Snapshot)(nil),              // 13: argon.v1.Snapshot
+	(*DaemonRun)(nil),             // 14: argon.v1.DaemonRun
+	(*Base)(nil),                  // 15: argon.v1.Base
+	(*Scrub)(nil),                 // 16: argon.v1.Scrub
+	(*Attachment)(nil),            // 17: argon.v1.Attachment
+	(*VolumeStatus)(nil),          // 18: argon.v1.VolumeStatus
+	(*ResyncProgress)(nil),        // 19: argon.v1.ResyncProgress
+	(*ReplicaUsage)(nil),          // 20: argon.v1.ReplicaUsage
+	nil,                           // 21: argon.v1.Storage.ServerLabelsEntry
+	nil,                           // 22: argon.v1.Snapshot.LabelsEntry
+	(*Meta)(nil),                  // 23: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
 }
 var file_argon_v1_volume_proto_depIdxs = []int32{
-	20, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
-	9,  // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
-	14, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
-	10, // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
-	12, // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
-	13, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
-	2,  // 6: argon.v1.Volume.store:type_name -> argon.v1.VolumeStore
-	1,  // 7: argon.v1.Volume.medium:type_name -> argon.v1.Medium
-	0,  // 8: argon.v1.Volume.trust:type_name -> argon.v1.VolumeTrust
-	8,  // 9: argon.v1.Volume.storage:type_name -> argon.v1.Storage
-	11, // 10: argon.v1.Volume.temporary_for:type_name -> argon.v1.DaemonRun
-	18, // 11: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
-	3,  // 12: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
-	21, // 13: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
-	5,  // 14: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
-	21, // 15: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
-	19, // 16: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
-	4,  // 17: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
-	11, // 18: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
-	21, // 19: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
-	21, // 20: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
-	6,  // 21: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
-	16, // 22: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
-	21, // 23: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
-	21, // 24: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	23, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
+	12, // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
+	17, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
+	13, // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
+	15, // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
+	16, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
+	3,  // 6: argon.v1.Volume.store:type_name -> argon.v1.VolumeStore
+	2,  // 7: argon.v1.Volume.medium:type_name -> argon.v1.Medium
+	1,  // 8: argon.v1.Volume.trust:type_name -> argon.v1.VolumeTrust
+	11, // 9: argon.v1.Volume.storage:type_name -> argon.v1.Storage
+	14, // 10: argon.v1.Volume.temporary_for:type_name -> argon.v1.DaemonRun
+	9,  // 11: argon.v1.Volume.rbd_images:type_name -> argon.v1.RbdImage
+	10, // 12: argon.v1.Volume.move:type_name -> argon.v1.VolumeMove
+	0,  // 13: argon.v1.RbdImage.state:type_name -> argon.v1.RbdImageState
+	21, // 14: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
+	4,  // 15: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
+	24, // 16: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
+	6,  // 17: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
+	24, // 18: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
+	22, // 19: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
+	5,  // 20: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
+	14, // 21: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
+	24, // 22: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
+	24, // 23: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
+	7,  // 24: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
+	19, // 25: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
+	24, // 26: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
+	24, // 27: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_proto_init() }
@@ -1883,8 +2199,8 @@ func file_argon_v1_volume_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_proto_rawDesc), len(file_argon_v1_volume_proto_rawDesc)),
-			NumEnums:      7,
-			NumMessages:   13,
+			NumEnums:      8,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2000,7 +2000,9 @@ type ImportVolumeRequest_Header struct {
 	// The number of bytes that follow, or 0 if unknown.
 	SizeBytes uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// The replica count of a new volume. 0 means 2.
-	Replicas      uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// The store and the placement constraints of a new volume.
+	Storage       *Storage `protobuf:"bytes,5,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2061,6 +2063,13 @@ func (x *ImportVolumeRequest_Header) GetReplicas() uint32 {
 		return x.Replicas
 	}
 	return 0
+}
+
+func (x *ImportVolumeRequest_Header) GetStorage() *Storage {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
 }
 
 var File_argon_v1_volume_service_proto protoreflect.FileDescriptor
@@ -2190,16 +2199,17 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x1d\n" +
 	"\n" +
 	"data_bytes\x18\x04 \x01(\x04R\tdataBytesB\x06\n" +
-	"\x04part\"\xe4\x01\n" +
+	"\x04part\"\x92\x02\n" +
 	"\x13ImportVolumeRequest\x12>\n" +
 	"\x06header\x18\x01 \x01(\v2$.argon.v1.ImportVolumeRequest.HeaderH\x00R\x06header\x12\x14\n" +
-	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1ao\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\x9c\x01\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\tR\x06format\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\breplicas\x18\x04 \x01(\rR\breplicasB\x06\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\x12+\n" +
+	"\astorage\x18\x05 \x01(\v2\x11.argon.v1.StorageR\astorageB\x06\n" +
 	"\x04part\"\x90\x01\n" +
 	"\x14ImportVolumeResponse\x12.\n" +
 	"\bprogress\x18\x01 \x01(\v2\x12.argon.v1.ProgressR\bprogress\x12,\n" +
@@ -2332,39 +2342,40 @@ var file_argon_v1_volume_service_proto_depIdxs = []int32{
 	40, // 23: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
 	1,  // 24: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
 	1,  // 25: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	2,  // 26: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 27: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	6,  // 28: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	8,  // 29: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	10, // 30: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	12, // 31: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	14, // 32: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	16, // 33: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	17, // 34: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
-	28, // 35: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	20, // 36: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
-	22, // 37: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	24, // 38: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	26, // 39: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 40: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 41: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	7,  // 42: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	9,  // 43: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	11, // 44: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	13, // 45: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	15, // 46: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	19, // 47: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	18, // 48: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
-	29, // 49: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	21, // 50: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
-	23, // 51: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	25, // 52: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	27, // 53: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	40, // [40:54] is the sub-list for method output_type
-	26, // [26:40] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	39, // 26: argon.v1.ImportVolumeRequest.Header.storage:type_name -> argon.v1.Storage
+	2,  // 27: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
+	4,  // 28: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
+	6,  // 29: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
+	8,  // 30: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
+	10, // 31: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
+	12, // 32: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	14, // 33: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	16, // 34: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
+	17, // 35: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
+	28, // 36: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	20, // 37: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
+	22, // 38: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	24, // 39: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	26, // 40: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	3,  // 41: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
+	5,  // 42: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
+	7,  // 43: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
+	9,  // 44: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
+	11, // 45: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
+	13, // 46: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	15, // 47: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	19, // 48: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
+	18, // 49: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
+	29, // 50: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	21, // 51: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
+	23, // 52: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	25, // 53: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	27, // 54: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	41, // [41:55] is the sub-list for method output_type
+	27, // [27:41] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }

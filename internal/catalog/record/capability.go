@@ -15,6 +15,7 @@ const (
 	CapTPM        = argonv1.Capability_CAPABILITY_TPM
 	CapNFSServer  = argonv1.Capability_CAPABILITY_NFS_SERVER
 	CapNFSClient  = argonv1.Capability_CAPABILITY_NFS_CLIENT
+	CapRBDClient  = argonv1.Capability_CAPABILITY_RBD_CLIENT
 )
 
 // HasCapability reports whether a server has reported a capability.

@@ -1,0 +1,131 @@
+// Package cephcli runs Ceph's command-line programs against one Ceph cluster. It writes their
+// configuration, decodes their output and converts their exit codes to errors.
+//
+// The commands themselves belong to the packages that manage images, file systems and daemons.
+package cephcli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+
+	"github.com/google/renameio/v2"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// BlocklistSeconds is the lifetime of a blocklist entry: ten years. With Ceph's default of one hour,
+// a client that was paused for longer could write again.
+const BlocklistSeconds = 10 * 365 * 24 * 60 * 60
+
+// Client runs commands as one CephX user. It is immutable and safe for concurrent use.
+type Client struct {
+	// Conf is the path of a ceph.conf that contains the user's key.
+	Conf string
+	// User is the CephX user, without the prefix "client.".
+	User string
+	// Pool is the pool for RBD images, and FileSystem is the CephFS file system for shares.
+	Pool, FileSystem string
+}
+
+// Config returns the content of a ceph.conf for a client. A client contacts all monitors at once,
+// and leaves a silent monitor quickly, because its server may have failed.
+func Config(c *argonv1.CephConnection, key string) []byte {
+	return fmt.Appendf(nil, `[global]
+fsid = %s
+mon_host = %s
+key = %s
+keyring = /dev/null
+log_file = ""
+admin_socket = ""
+client_mount_timeout = 10
+mon_client_hunt_parallel = 5
+mon_client_hunt_interval = 1
+mon_client_ping_interval = 1
+mon_client_ping_timeout = 3
+rbd_blocklist_expire_seconds = %d
+`, c.GetFsid(), c.GetMonitors(), key, BlocklistSeconds)
+}
+
+// New writes a client configuration that only its owner can read to path, and returns a Client that
+// uses it. The file is replaced atomically, and only if it differs.
+func New(path string, c *argonv1.CephConnection, key string) (*Client, error) {
+	if strings.ContainsAny(c.GetFsid()+c.GetMonitors()+key, "\r\n") {
+		return nil, errors.New("write Ceph client configuration: a value contains a line break")
+	}
+	config := Config(c, key)
+	if old, _ := os.ReadFile(path); !bytes.Equal(old, config) {
+		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), renameio.WriteFile(path, config, 0o600))
+		if err != nil {
+			return nil, fmt.Errorf("write Ceph client configuration: %w", err)
+		}
+	}
+	return &Client{Conf: path, User: c.GetUser(), Pool: c.GetPool(), FileSystem: c.GetFileSystem()}, nil
+}
+
+// Command returns a command that runs a Ceph program, such as "ceph" or "rbd", as the client's user.
+// The program is killed when ctx is done or the thread that started it exits, so the caller must
+// lock its goroutine to its thread until the program has finished.
+func (c *Client) Command(ctx context.Context, program string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, program, append([]string{"--conf", c.Conf, "--id", c.User}, args...)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return cmd
+}
+
+// Run runs a Ceph program and returns its standard output. Commands wait indefinitely for
+// unavailable OSDs, so ctx should have a deadline. If the program fails, the error is an *Error.
+func (c *Client) Run(ctx context.Context, program string, args ...string) ([]byte, error) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	out, err := c.Command(ctx, program, args...).Output()
+	if err == nil {
+		return out, nil
+	}
+	command := program + " " + strings.Join(args, " ")
+	if ctx.Err() != nil {
+		return nil, fmt.Errorf("%s: %w", command, context.Cause(ctx))
+	}
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
+		return nil, &Error{Command: command, Errno: syscall.Errno(exit.ExitCode()), Message: LastLine(exit.Stderr)}
+	}
+	return nil, fmt.Errorf("%s: %w", command, err)
+}
+
+// JSON is like Run, but requests JSON output and decodes it into result.
+func (c *Client) JSON(ctx context.Context, result any, program string, args ...string) error {
+	out, err := c.Run(ctx, program, append(args[:len(args):len(args)], "--format", "json")...)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(out, result); err != nil {
+		return fmt.Errorf("decode output of %s %s: %w", program, strings.Join(args, " "), err)
+	}
+	return nil
+}
+
+// Error is the failure of a Ceph program. Most programs exit with an errno, so callers can test for
+// one with errors.Is.
+type Error struct {
+	Command string
+	Errno   syscall.Errno
+	// Message is the last line of the program's standard error.
+	Message string
+}
+
+func (e *Error) Error() string { return e.Command + ": " + e.Message }
+
+func (e *Error) Unwrap() error { return e.Errno }
+
+// LastLine returns the last non-empty line of a program's output.
+func LastLine(output []byte) string {
+	text := strings.TrimSpace(string(output))
+	return text[strings.LastIndexAny(text, "\r\n")+1:]
+}
