@@ -1415,7 +1415,9 @@ type StatusResponse struct {
 	// The servers and clients that a CA rotation is waiting for, one line each.
 	CaRotationBlockers []string `protobuf:"bytes,51,rep,name=ca_rotation_blockers,json=caRotationBlockers,proto3" json:"ca_rotation_blockers,omitempty"`
 	// Remedies for the problems that this message describes.
-	Hints         []*Hint `protobuf:"bytes,52,rep,name=hints,proto3" json:"hints,omitempty"`
+	Hints []*Hint `protobuf:"bytes,52,rep,name=hints,proto3" json:"hints,omitempty"`
+	// The Ceph stores.
+	Stores        []*Store `protobuf:"bytes,53,rep,name=stores,proto3" json:"stores,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1586,6 +1588,13 @@ func (x *StatusResponse) GetCaRotationBlockers() []string {
 func (x *StatusResponse) GetHints() []*Hint {
 	if x != nil {
 		return x.Hints
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetStores() []*Store {
+	if x != nil {
+		return x.Stores
 	}
 	return nil
 }
@@ -3739,7 +3748,7 @@ var File_argon_v1_cluster_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/error.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\x01\n" +
+	"\x1eargon/v1/cluster_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/error.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1dargon/v1/server_service.proto\x1a\x14argon/v1/store.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\x01\n" +
 	"\fCatalogUsage\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x04R\tusedBytes\x12\x1f\n" +
@@ -3816,7 +3825,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x14BackupClusterRequest\"+\n" +
 	"\x15BackupClusterResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
-	"\rStatusRequest\"\xe9\x06\n" +
+	"\rStatusRequest\"\x92\a\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.ClusterStateR\x05state\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
@@ -3838,7 +3847,8 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\rsurvivability\x18\x1e \x01(\v2\x17.argon.v1.SurvivabilityR\rsurvivability\x126\n" +
 	"\bshutdown\x18F \x01(\v2\x1a.argon.v1.ShutdownProgressR\bshutdown\x120\n" +
 	"\x14ca_rotation_blockers\x183 \x03(\tR\x12caRotationBlockers\x12$\n" +
-	"\x05hints\x184 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xc1\x01\n" +
+	"\x05hints\x184 \x03(\v2\x0e.argon.v1.HintR\x05hints\x12'\n" +
+	"\x06stores\x185 \x03(\v2\x0f.argon.v1.StoreR\x06stores\"\xc1\x01\n" +
 	"\rSurvivability\x12\x18\n" +
 	"\aservers\x18\x01 \x01(\rR\aservers\x122\n" +
 	"\x05limit\x18\x02 \x01(\x0e2\x1c.argon.v1.SurvivabilityLimitR\x05limit\x12\x16\n" +
@@ -4135,11 +4145,12 @@ var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(Role)(0),                              // 65: argon.v1.Role
 	(*ServerView)(nil),                     // 66: argon.v1.ServerView
 	(*Hint)(nil),                           // 67: argon.v1.Hint
-	(*durationpb.Duration)(nil),            // 68: google.protobuf.Duration
-	(*Token)(nil),                          // 69: argon.v1.Token
-	(*ClientCertificate)(nil),              // 70: argon.v1.ClientCertificate
-	(Balance)(0),                           // 71: argon.v1.Balance
-	(ShutdownPhase)(0),                     // 72: argon.v1.ShutdownPhase
+	(*Store)(nil),                          // 68: argon.v1.Store
+	(*durationpb.Duration)(nil),            // 69: google.protobuf.Duration
+	(*Token)(nil),                          // 70: argon.v1.Token
+	(*ClientCertificate)(nil),              // 71: argon.v1.ClientCertificate
+	(Balance)(0),                           // 72: argon.v1.Balance
+	(ShutdownPhase)(0),                     // 73: argon.v1.ShutdownPhase
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	60, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
@@ -4169,82 +4180,83 @@ var file_argon_v1_cluster_service_proto_depIdxs = []int32{
 	26, // 24: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
 	44, // 25: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
 	67, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
-	1,  // 27: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	68, // 28: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	65, // 29: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	69, // 30: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	69, // 31: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	68, // 32: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	70, // 33: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	70, // 34: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	71, // 35: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
-	42, // 36: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
-	43, // 37: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	63, // 38: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	68, // 39: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
-	67, // 40: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
-	72, // 41: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
-	44, // 42: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
-	43, // 43: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	57, // 44: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
-	67, // 45: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
-	58, // 46: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
-	58, // 47: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
-	59, // 48: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
-	59, // 49: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
-	12, // 50: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	14, // 51: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	16, // 52: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	18, // 53: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	20, // 54: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	24, // 55: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	28, // 56: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	30, // 57: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	32, // 58: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	34, // 59: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	36, // 60: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	38, // 61: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 62: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	6,  // 63: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
-	8,  // 64: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
-	10, // 65: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
-	40, // 66: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	49, // 67: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	45, // 68: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
-	47, // 69: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
-	22, // 70: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	51, // 71: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
-	53, // 72: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
-	55, // 73: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
-	13, // 74: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	15, // 75: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	17, // 76: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	19, // 77: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	21, // 78: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	25, // 79: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	29, // 80: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	31, // 81: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	33, // 82: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	35, // 83: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	37, // 84: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	39, // 85: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 86: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	7,  // 87: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
-	9,  // 88: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
-	11, // 89: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
-	41, // 90: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	50, // 91: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	46, // 92: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
-	48, // 93: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
-	23, // 94: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	52, // 95: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
-	54, // 96: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
-	56, // 97: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
-	74, // [74:98] is the sub-list for method output_type
-	50, // [50:74] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	68, // 27: argon.v1.StatusResponse.stores:type_name -> argon.v1.Store
+	1,  // 28: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
+	69, // 29: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	65, // 30: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	70, // 31: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	70, // 32: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	69, // 33: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	71, // 34: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	71, // 35: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	72, // 36: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	42, // 37: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
+	43, // 38: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	63, // 39: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	69, // 40: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	67, // 41: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
+	73, // 42: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
+	44, // 43: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
+	43, // 44: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	57, // 45: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	67, // 46: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
+	58, // 47: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	58, // 48: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	59, // 49: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	59, // 50: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	12, // 51: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	14, // 52: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	16, // 53: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	18, // 54: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	20, // 55: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
+	24, // 56: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	28, // 57: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	30, // 58: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	32, // 59: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	34, // 60: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	36, // 61: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	38, // 62: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 63: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	6,  // 64: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
+	8,  // 65: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
+	10, // 66: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
+	40, // 67: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	49, // 68: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	45, // 69: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
+	47, // 70: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
+	22, // 71: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	51, // 72: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	53, // 73: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	55, // 74: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	13, // 75: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	15, // 76: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	17, // 77: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	19, // 78: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	21, // 79: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	25, // 80: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	29, // 81: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	31, // 82: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	33, // 83: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	35, // 84: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	37, // 85: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	39, // 86: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 87: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	7,  // 88: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
+	9,  // 89: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
+	11, // 90: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
+	41, // 91: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	50, // 92: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	46, // 93: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
+	48, // 94: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
+	23, // 95: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	52, // 96: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	54, // 97: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	56, // 98: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	75, // [75:99] is the sub-list for method output_type
+	51, // [51:75] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -4257,6 +4269,7 @@ func file_argon_v1_cluster_service_proto_init() {
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_server_service_proto_init()
+	file_argon_v1_store_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -44,6 +44,8 @@ const (
 	Capability_CAPABILITY_NFS_CLIENT Capability = 6
 	// The server has Ceph's client programs and QEMU's RBD driver, and can attach volumes in Ceph.
 	Capability_CAPABILITY_RBD_CLIENT Capability = 7
+	// The server can run Ceph's monitor, manager, OSD and metadata server.
+	Capability_CAPABILITY_CEPH_SERVER Capability = 8
 )
 
 // Enum value maps for Capability.
@@ -57,6 +59,7 @@ var (
 		5: "CAPABILITY_NFS_SERVER",
 		6: "CAPABILITY_NFS_CLIENT",
 		7: "CAPABILITY_RBD_CLIENT",
+		8: "CAPABILITY_CEPH_SERVER",
 	}
 	Capability_value = map[string]int32{
 		"CAPABILITY_UNSPECIFIED": 0,
@@ -67,6 +70,7 @@ var (
 		"CAPABILITY_NFS_SERVER":  5,
 		"CAPABILITY_NFS_CLIENT":  6,
 		"CAPABILITY_RBD_CLIENT":  7,
+		"CAPABILITY_CEPH_SERVER": 8,
 	}
 )
 
@@ -1761,7 +1765,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xd7\x01\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xf3\x01\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -1771,7 +1775,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x0eCAPABILITY_TPM\x10\x04\x12\x19\n" +
 	"\x15CAPABILITY_NFS_SERVER\x10\x05\x12\x19\n" +
 	"\x15CAPABILITY_NFS_CLIENT\x10\x06\x12\x19\n" +
-	"\x15CAPABILITY_RBD_CLIENT\x10\a*M\n" +
+	"\x15CAPABILITY_RBD_CLIENT\x10\a\x12\x1a\n" +
+	"\x16CAPABILITY_CEPH_SERVER\x10\b*M\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +

@@ -35,7 +35,9 @@ type AddDiskRequest struct {
 	// Asks the server only to attach the disk, without updating volume records. A server that
 	// forwards the request sets this field, because it updates those records itself. Clients must
 	// leave it unset.
-	AttachOnly    bool `protobuf:"varint,5,opt,name=attach_only,json=attachOnly,proto3" json:"attach_only,omitempty"`
+	AttachOnly bool `protobuf:"varint,5,opt,name=attach_only,json=attachOnly,proto3" json:"attach_only,omitempty"`
+	// Add the device to this Ceph store as an OSD, instead of using it for replicas.
+	Store         string `protobuf:"bytes,6,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -105,6 +107,13 @@ func (x *AddDiskRequest) GetAttachOnly() bool {
 	return false
 }
 
+func (x *AddDiskRequest) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
 type AddDiskResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A one-line description of what was found at the path.
@@ -123,7 +132,9 @@ type AddDiskResponse struct {
 	// that the server has not adopted yet.
 	Attached bool `protobuf:"varint,7,opt,name=attached,proto3" json:"attached,omitempty"`
 	// Remedies for the problems that this message describes.
-	Hints         []*Hint `protobuf:"bytes,8,rep,name=hints,proto3" json:"hints,omitempty"`
+	Hints []*Hint `protobuf:"bytes,8,rep,name=hints,proto3" json:"hints,omitempty"`
+	// The size of a device that is added to a Ceph store.
+	SizeBytes     uint64 `protobuf:"varint,9,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -212,6 +223,13 @@ func (x *AddDiskResponse) GetHints() []*Hint {
 		return x.Hints
 	}
 	return nil
+}
+
+func (x *AddDiskResponse) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
 }
 
 // DiskLabel identifies an Argon disk and the server that last used it.
@@ -513,8 +531,11 @@ type DiskView struct {
 	// have only one.
 	VolumesLostOnFailure      []string `protobuf:"bytes,5,rep,name=volumes_lost_on_failure,json=volumesLostOnFailure,proto3" json:"volumes_lost_on_failure,omitempty"`
 	VolumesLeftWithOneReplica []string `protobuf:"bytes,6,rep,name=volumes_left_with_one_replica,json=volumesLeftWithOneReplica,proto3" json:"volumes_left_with_one_replica,omitempty"`
-	unknownFields             protoimpl.UnknownFields
-	sizeCache                 protoimpl.SizeCache
+	// For a disk of a Ceph store: the store's name and the OSD's phase.
+	Store         string        `protobuf:"bytes,7,opt,name=store,proto3" json:"store,omitempty"`
+	Phase         CephDiskPhase `protobuf:"varint,8,opt,name=phase,proto3,enum=argon.v1.CephDiskPhase" json:"phase,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DiskView) Reset() {
@@ -587,6 +608,20 @@ func (x *DiskView) GetVolumesLeftWithOneReplica() []string {
 		return x.VolumesLeftWithOneReplica
 	}
 	return nil
+}
+
+func (x *DiskView) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *DiskView) GetPhase() CephDiskPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return CephDiskPhase_CEPH_DISK_PHASE_UNSPECIFIED
 }
 
 type FindRouteRequest struct {
@@ -2254,14 +2289,15 @@ var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x01\n" +
+	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x14argon/v1/store.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\x01\n" +
 	"\x0eAddDiskRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05class\x18\x03 \x01(\tR\x05class\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vattach_only\x18\x05 \x01(\bR\n" +
-	"attachOnly\"\x94\x02\n" +
+	"attachOnly\x12\x14\n" +
+	"\x05store\x18\x06 \x01(\tR\x05store\"\xb3\x02\n" +
 	"\x0fAddDiskResponse\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\tR\x05found\x12\x18\n" +
 	"\aformats\x18\x02 \x01(\bR\aformats\x12\x12\n" +
@@ -2270,7 +2306,9 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\breplicas\x18\x05 \x03(\v2\x16.argon.v1.FoundReplicaR\breplicas\x12\x1c\n" +
 	"\tadoptions\x18\x06 \x03(\tR\tadoptions\x12\x1a\n" +
 	"\battached\x18\a \x01(\bR\battached\x12$\n" +
-	"\x05hints\x18\b \x03(\v2\x0e.argon.v1.HintR\x05hints\"\x81\x01\n" +
+	"\x05hints\x18\b \x03(\v2\x0e.argon.v1.HintR\x05hints\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\t \x01(\x04R\tsizeBytes\"\x81\x01\n" +
 	"\tDiskLabel\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -2296,14 +2334,16 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
 	"\b_leaving\"?\n" +
 	"\x0fSetDiskResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\x86\x02\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\xcb\x02\n" +
 	"\bDiskView\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\"\n" +
 	"\x04disk\x18\x02 \x01(\v2\x0e.argon.v1.DiskR\x04disk\x12)\n" +
 	"\x05usage\x18\x03 \x01(\v2\x13.argon.v1.DiskUsageR\x05usage\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x125\n" +
 	"\x17volumes_lost_on_failure\x18\x05 \x03(\tR\x14volumesLostOnFailure\x12@\n" +
-	"\x1dvolumes_left_with_one_replica\x18\x06 \x03(\tR\x19volumesLeftWithOneReplica\"D\n" +
+	"\x1dvolumes_left_with_one_replica\x18\x06 \x03(\tR\x19volumesLeftWithOneReplica\x12\x14\n" +
+	"\x05store\x18\a \x01(\tR\x05store\x12-\n" +
+	"\x05phase\x18\b \x01(\x0e2\x17.argon.v1.CephDiskPhaseR\x05phase\"D\n" +
 	"\x10FindRouteRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"C\n" +
@@ -2501,11 +2541,12 @@ var file_argon_v1_server_service_proto_goTypes = []any{
 	(*Hint)(nil),                     // 36: argon.v1.Hint
 	(*Disk)(nil),                     // 37: argon.v1.Disk
 	(*DiskUsage)(nil),                // 38: argon.v1.DiskUsage
-	(*Server)(nil),                   // 39: argon.v1.Server
-	(*Resources)(nil),                // 40: argon.v1.Resources
-	(*Usage)(nil),                    // 41: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),    // 42: google.protobuf.Timestamp
-	(Role)(0),                        // 43: argon.v1.Role
+	(CephDiskPhase)(0),               // 39: argon.v1.CephDiskPhase
+	(*Server)(nil),                   // 40: argon.v1.Server
+	(*Resources)(nil),                // 41: argon.v1.Resources
+	(*Usage)(nil),                    // 42: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),    // 43: google.protobuf.Timestamp
+	(Role)(0),                        // 44: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
@@ -2514,59 +2555,60 @@ var file_argon_v1_server_service_proto_depIdxs = []int32{
 	11, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
 	37, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
 	38, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	39, // 6: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	40, // 7: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	41, // 8: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	6,  // 9: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	36, // 10: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
-	42, // 11: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	35, // 12: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	43, // 13: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	11, // 14: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	11, // 15: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 16: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
-	12, // 17: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
-	12, // 18: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
-	12, // 19: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
-	11, // 20: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	11, // 21: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 22: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 23: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	23, // 24: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	25, // 25: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	27, // 26: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	29, // 27: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
-	31, // 28: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	33, // 29: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	15, // 30: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	16, // 31: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	19, // 32: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
-	21, // 33: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	13, // 34: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	9,  // 35: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	7,  // 36: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	0,  // 37: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	4,  // 38: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	24, // 39: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	26, // 40: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	28, // 41: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	30, // 42: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
-	32, // 43: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	34, // 44: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	18, // 45: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	17, // 46: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	20, // 47: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
-	22, // 48: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	14, // 49: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	10, // 50: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	8,  // 51: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	1,  // 52: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	5,  // 53: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	39, // [39:54] is the sub-list for method output_type
-	24, // [24:39] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	39, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
+	40, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	41, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	42, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	6,  // 10: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	36, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
+	43, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	35, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	44, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	11, // 15: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	11, // 16: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 17: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
+	12, // 18: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
+	12, // 19: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
+	12, // 20: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
+	11, // 21: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	11, // 22: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 23: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 24: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	23, // 25: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	25, // 26: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	27, // 27: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	29, // 28: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
+	31, // 29: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	33, // 30: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	15, // 31: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	16, // 32: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	19, // 33: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
+	21, // 34: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	13, // 35: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	9,  // 36: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	7,  // 37: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	0,  // 38: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	4,  // 39: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	24, // 40: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	26, // 41: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	28, // 42: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	30, // 43: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
+	32, // 44: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	34, // 45: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	18, // 46: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	17, // 47: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	20, // 48: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
+	22, // 49: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	14, // 50: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	10, // 51: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	8,  // 52: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	1,  // 53: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	5,  // 54: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	40, // [40:55] is the sub-list for method output_type
+	25, // [25:40] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -2578,6 +2620,7 @@ func file_argon_v1_server_service_proto_init() {
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_server_proto_init()
+	file_argon_v1_store_proto_init()
 	file_argon_v1_server_service_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

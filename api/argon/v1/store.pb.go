@@ -80,6 +80,73 @@ func (StoreHealth) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_store_proto_rawDescGZIP(), []int{0}
 }
 
+// CephDiskPhase is a step in the life cycle of an OSD.
+type CephDiskPhase int32
+
+const (
+	CephDiskPhase_CEPH_DISK_PHASE_UNSPECIFIED CephDiskPhase = 0
+	// The server formats the device. The OSD has never run.
+	CephDiskPhase_CEPH_DISK_PHASE_FORMATTING CephDiskPhase = 1
+	CephDiskPhase_CEPH_DISK_PHASE_ACTIVE     CephDiskPhase = 2
+	// Ceph moves the OSD's data to other OSDs.
+	CephDiskPhase_CEPH_DISK_PHASE_DRAINING CephDiskPhase = 3
+	// Ceph has reported that the OSD is safe to destroy.
+	CephDiskPhase_CEPH_DISK_PHASE_DRAINED CephDiskPhase = 4
+	// The server stops the OSD, and the leader then removes it from Ceph.
+	CephDiskPhase_CEPH_DISK_PHASE_STOPPING CephDiskPhase = 5
+	// The server erases the device's label, and deletes this entry.
+	CephDiskPhase_CEPH_DISK_PHASE_ERASING CephDiskPhase = 6
+)
+
+// Enum value maps for CephDiskPhase.
+var (
+	CephDiskPhase_name = map[int32]string{
+		0: "CEPH_DISK_PHASE_UNSPECIFIED",
+		1: "CEPH_DISK_PHASE_FORMATTING",
+		2: "CEPH_DISK_PHASE_ACTIVE",
+		3: "CEPH_DISK_PHASE_DRAINING",
+		4: "CEPH_DISK_PHASE_DRAINED",
+		5: "CEPH_DISK_PHASE_STOPPING",
+		6: "CEPH_DISK_PHASE_ERASING",
+	}
+	CephDiskPhase_value = map[string]int32{
+		"CEPH_DISK_PHASE_UNSPECIFIED": 0,
+		"CEPH_DISK_PHASE_FORMATTING":  1,
+		"CEPH_DISK_PHASE_ACTIVE":      2,
+		"CEPH_DISK_PHASE_DRAINING":    3,
+		"CEPH_DISK_PHASE_DRAINED":     4,
+		"CEPH_DISK_PHASE_STOPPING":    5,
+		"CEPH_DISK_PHASE_ERASING":     6,
+	}
+)
+
+func (x CephDiskPhase) Enum() *CephDiskPhase {
+	p := new(CephDiskPhase)
+	*p = x
+	return p
+}
+
+func (x CephDiskPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CephDiskPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_store_proto_enumTypes[1].Descriptor()
+}
+
+func (CephDiskPhase) Type() protoreflect.EnumType {
+	return &file_argon_v1_store_proto_enumTypes[1]
+}
+
+func (x CephDiskPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CephDiskPhase.Descriptor instead.
+func (CephDiskPhase) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_store_proto_rawDescGZIP(), []int{1}
+}
+
 // Store is a storage cluster that holds volumes and shares. The built-in stores "mirror" and "local"
 // have no record, and their names are reserved. A store cannot be renamed.
 type Store struct {
@@ -90,7 +157,9 @@ type Store struct {
 	Ceph   *CephConnection `protobuf:"bytes,3,opt,name=ceph,proto3" json:"ceph,omitempty"`
 	Status *StoreStatus    `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
 	// The store is being removed, and accepts no new volumes or shares.
-	Removing      bool `protobuf:"varint,5,opt,name=removing,proto3" json:"removing,omitempty"`
+	Removing bool `protobuf:"varint,5,opt,name=removing,proto3" json:"removing,omitempty"`
+	// Set if Argon runs the store's daemons.
+	Deployment    *CephDeployment `protobuf:"bytes,6,opt,name=deployment,proto3" json:"deployment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -158,6 +227,13 @@ func (x *Store) GetRemoving() bool {
 		return x.Removing
 	}
 	return false
+}
+
+func (x *Store) GetDeployment() *CephDeployment {
+	if x != nil {
+		return x.Deployment
+	}
+	return nil
 }
 
 // CephConnection tells a server how to reach a Ceph cluster.
@@ -262,6 +338,8 @@ type StoreStatus struct {
 	AvailableBytes uint64 `protobuf:"varint,4,opt,name=available_bytes,json=availableBytes,proto3" json:"available_bytes,omitempty"`
 	// The RBD pool has reached its quota or has a full OSD, so writes wait.
 	Full bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
+	// Some placement groups have fewer up-to-date copies than desired.
+	RedundancyReduced bool `protobuf:"varint,6,opt,name=redundancy_reduced,json=redundancyReduced,proto3" json:"redundancy_reduced,omitempty"`
 	// The time since which Ceph has deep-scrubbed every placement group of the RBD pool.
 	Scrubbed *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`
 	// The number of placement groups of the RBD pool in which a scrub found differences.
@@ -335,6 +413,13 @@ func (x *StoreStatus) GetFull() bool {
 	return false
 }
 
+func (x *StoreStatus) GetRedundancyReduced() bool {
+	if x != nil {
+		return x.RedundancyReduced
+	}
+	return false
+}
+
 func (x *StoreStatus) GetScrubbed() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Scrubbed
@@ -349,17 +434,321 @@ func (x *StoreStatus) GetInconsistentGroups() uint32 {
 	return 0
 }
 
+// CephDeployment describes the Ceph daemons that run on the cluster's servers.
+type CephDeployment struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of copies of each object.
+	Replicas uint32 `protobuf:"varint,1,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// The leader chooses the monitors.
+	Monitors []*CephMonitor `protobuf:"bytes,2,rep,name=monitors,proto3" json:"monitors,omitempty"`
+	Disks    []*CephDisk    `protobuf:"bytes,3,rep,name=disks,proto3" json:"disks,omitempty"`
+	// The numbers of the next monitor and the next OSD. Numbers are never reused.
+	NextMonitor uint32 `protobuf:"varint,4,opt,name=next_monitor,json=nextMonitor,proto3" json:"next_monitor,omitempty"`
+	NextOsd     uint32 `protobuf:"varint,5,opt,name=next_osd,json=nextOsd,proto3" json:"next_osd,omitempty"`
+	// The first monitor's database has been created. It is never created again.
+	Bootstrapped bool `protobuf:"varint,6,opt,name=bootstrapped,proto3" json:"bootstrapped,omitempty"`
+	// The pools and the file system have been created, and have served I/O.
+	Created       bool `protobuf:"varint,7,opt,name=created,proto3" json:"created,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CephDeployment) Reset() {
+	*x = CephDeployment{}
+	mi := &file_argon_v1_store_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CephDeployment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CephDeployment) ProtoMessage() {}
+
+func (x *CephDeployment) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_store_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CephDeployment.ProtoReflect.Descriptor instead.
+func (*CephDeployment) Descriptor() ([]byte, []int) {
+	return file_argon_v1_store_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *CephDeployment) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *CephDeployment) GetMonitors() []*CephMonitor {
+	if x != nil {
+		return x.Monitors
+	}
+	return nil
+}
+
+func (x *CephDeployment) GetDisks() []*CephDisk {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+func (x *CephDeployment) GetNextMonitor() uint32 {
+	if x != nil {
+		return x.NextMonitor
+	}
+	return 0
+}
+
+func (x *CephDeployment) GetNextOsd() uint32 {
+	if x != nil {
+		return x.NextOsd
+	}
+	return 0
+}
+
+func (x *CephDeployment) GetBootstrapped() bool {
+	if x != nil {
+		return x.Bootstrapped
+	}
+	return false
+}
+
+func (x *CephDeployment) GetCreated() bool {
+	if x != nil {
+		return x.Created
+	}
+	return false
+}
+
+// CephMonitor is a monitor, together with the manager and the metadata server that run beside it.
+type CephMonitor struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of all three daemons.
+	Name     string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	ServerId string `protobuf:"bytes,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// The IP address, which cannot change.
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// The monitor has been in the quorum.
+	Joined bool `protobuf:"varint,4,opt,name=joined,proto3" json:"joined,omitempty"`
+	// Why the server cannot prepare the daemons.
+	Problem       string `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CephMonitor) Reset() {
+	*x = CephMonitor{}
+	mi := &file_argon_v1_store_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CephMonitor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CephMonitor) ProtoMessage() {}
+
+func (x *CephMonitor) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_store_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CephMonitor.ProtoReflect.Descriptor instead.
+func (*CephMonitor) Descriptor() ([]byte, []int) {
+	return file_argon_v1_store_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *CephMonitor) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CephMonitor) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *CephMonitor) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *CephMonitor) GetJoined() bool {
+	if x != nil {
+		return x.Joined
+	}
+	return false
+}
+
+func (x *CephMonitor) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+// CephDisk is a block device that holds one OSD.
+type CephDisk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The OSD's number and UUID.
+	Osd      uint32 `protobuf:"varint,1,opt,name=osd,proto3" json:"osd,omitempty"`
+	Uuid     string `protobuf:"bytes,2,opt,name=uuid,proto3" json:"uuid,omitempty"`
+	ServerId string `protobuf:"bytes,3,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// The device's path when it was added. The server finds the device by its label.
+	Path      string        `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	SizeBytes uint64        `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	Phase     CephDiskPhase `protobuf:"varint,6,opt,name=phase,proto3,enum=argon.v1.CephDiskPhase" json:"phase,omitempty"`
+	// The disk is to be drained and removed.
+	Leaving bool `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// Why the server cannot prepare or find the device.
+	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The OSD's state as last observed by the leader.
+	Up            bool   `protobuf:"varint,9,opt,name=up,proto3" json:"up,omitempty"`
+	UsedBytes     uint64 `protobuf:"varint,10,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CephDisk) Reset() {
+	*x = CephDisk{}
+	mi := &file_argon_v1_store_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CephDisk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CephDisk) ProtoMessage() {}
+
+func (x *CephDisk) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_store_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CephDisk.ProtoReflect.Descriptor instead.
+func (*CephDisk) Descriptor() ([]byte, []int) {
+	return file_argon_v1_store_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CephDisk) GetOsd() uint32 {
+	if x != nil {
+		return x.Osd
+	}
+	return 0
+}
+
+func (x *CephDisk) GetUuid() string {
+	if x != nil {
+		return x.Uuid
+	}
+	return ""
+}
+
+func (x *CephDisk) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *CephDisk) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *CephDisk) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *CephDisk) GetPhase() CephDiskPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return CephDiskPhase_CEPH_DISK_PHASE_UNSPECIFIED
+}
+
+func (x *CephDisk) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
+func (x *CephDisk) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *CephDisk) GetUp() bool {
+	if x != nil {
+		return x.Up
+	}
+	return false
+}
+
+func (x *CephDisk) GetUsedBytes() uint64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
 var File_argon_v1_store_proto protoreflect.FileDescriptor
 
 const file_argon_v1_store_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/store.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcf\x01\n" +
+	"\x14argon/v1/store.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89\x02\n" +
 	"\x05Store\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04type\x18\x02 \x01(\x0e2\x15.argon.v1.VolumeStoreR\x04type\x12,\n" +
 	"\x04ceph\x18\x03 \x01(\v2\x18.argon.v1.CephConnectionR\x04ceph\x12-\n" +
 	"\x06status\x18\x04 \x01(\v2\x15.argon.v1.StoreStatusR\x06status\x12\x1a\n" +
-	"\bremoving\x18\x05 \x01(\bR\bremoving\"\xa8\x01\n" +
+	"\bremoving\x18\x05 \x01(\bR\bremoving\x128\n" +
+	"\n" +
+	"deployment\x18\x06 \x01(\v2\x18.argon.v1.CephDeploymentR\n" +
+	"deployment\"\xa8\x01\n" +
 	"\x0eCephConnection\x12\x12\n" +
 	"\x04fsid\x18\x01 \x01(\tR\x04fsid\x12\x1a\n" +
 	"\bmonitors\x18\x02 \x01(\tR\bmonitors\x12\x12\n" +
@@ -368,21 +757,58 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"key_secret\x18\x04 \x01(\tR\tkeySecret\x12\x12\n" +
 	"\x04pool\x18\x05 \x01(\tR\x04pool\x12\x1f\n" +
 	"\vfile_system\x18\x06 \x01(\tR\n" +
-	"fileSystem\"\x99\x02\n" +
+	"fileSystem\"\xc8\x02\n" +
 	"\vStoreStatus\x12-\n" +
 	"\x06health\x18\x01 \x01(\x0e2\x15.argon.v1.StoreHealthR\x06health\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x04R\tusedBytes\x12'\n" +
 	"\x0favailable_bytes\x18\x04 \x01(\x04R\x0eavailableBytes\x12\x12\n" +
-	"\x04full\x18\x05 \x01(\bR\x04full\x126\n" +
+	"\x04full\x18\x05 \x01(\bR\x04full\x12-\n" +
+	"\x12redundancy_reduced\x18\x06 \x01(\bR\x11redundancyReduced\x126\n" +
 	"\bscrubbed\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\bscrubbed\x12/\n" +
-	"\x13inconsistent_groups\x18\x15 \x01(\rR\x12inconsistentGroups*~\n" +
+	"\x13inconsistent_groups\x18\x15 \x01(\rR\x12inconsistentGroups\"\x85\x02\n" +
+	"\x0eCephDeployment\x12\x1a\n" +
+	"\breplicas\x18\x01 \x01(\rR\breplicas\x121\n" +
+	"\bmonitors\x18\x02 \x03(\v2\x15.argon.v1.CephMonitorR\bmonitors\x12(\n" +
+	"\x05disks\x18\x03 \x03(\v2\x12.argon.v1.CephDiskR\x05disks\x12!\n" +
+	"\fnext_monitor\x18\x04 \x01(\rR\vnextMonitor\x12\x19\n" +
+	"\bnext_osd\x18\x05 \x01(\rR\anextOsd\x12\"\n" +
+	"\fbootstrapped\x18\x06 \x01(\bR\fbootstrapped\x12\x18\n" +
+	"\acreated\x18\a \x01(\bR\acreated\"\x8a\x01\n" +
+	"\vCephMonitor\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06joined\x18\x04 \x01(\bR\x06joined\x12\x18\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblem\"\x92\x02\n" +
+	"\bCephDisk\x12\x10\n" +
+	"\x03osd\x18\x01 \x01(\rR\x03osd\x12\x12\n" +
+	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1b\n" +
+	"\tserver_id\x18\x03 \x01(\tR\bserverId\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x05 \x01(\x04R\tsizeBytes\x12-\n" +
+	"\x05phase\x18\x06 \x01(\x0e2\x17.argon.v1.CephDiskPhaseR\x05phase\x12\x18\n" +
+	"\aleaving\x18\a \x01(\bR\aleaving\x12\x18\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\x12\x0e\n" +
+	"\x02up\x18\t \x01(\bR\x02up\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\n" +
+	" \x01(\x04R\tusedBytes*~\n" +
 	"\vStoreHealth\x12\x1c\n" +
 	"\x18STORE_HEALTH_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14STORE_HEALTH_HEALTHY\x10\x01\x12\x19\n" +
 	"\x15STORE_HEALTH_DEGRADED\x10\x02\x12\x1c\n" +
-	"\x18STORE_HEALTH_UNAVAILABLE\x10\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x18STORE_HEALTH_UNAVAILABLE\x10\x03*\xe2\x01\n" +
+	"\rCephDiskPhase\x12\x1f\n" +
+	"\x1bCEPH_DISK_PHASE_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aCEPH_DISK_PHASE_FORMATTING\x10\x01\x12\x1a\n" +
+	"\x16CEPH_DISK_PHASE_ACTIVE\x10\x02\x12\x1c\n" +
+	"\x18CEPH_DISK_PHASE_DRAINING\x10\x03\x12\x1b\n" +
+	"\x17CEPH_DISK_PHASE_DRAINED\x10\x04\x12\x1c\n" +
+	"\x18CEPH_DISK_PHASE_STOPPING\x10\x05\x12\x1b\n" +
+	"\x17CEPH_DISK_PHASE_ERASING\x10\x06B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_store_proto_rawDescOnce sync.Once
@@ -396,29 +822,37 @@ func file_argon_v1_store_proto_rawDescGZIP() []byte {
 	return file_argon_v1_store_proto_rawDescData
 }
 
-var file_argon_v1_store_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_argon_v1_store_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_argon_v1_store_proto_goTypes = []any{
 	(StoreHealth)(0),              // 0: argon.v1.StoreHealth
-	(*Store)(nil),                 // 1: argon.v1.Store
-	(*CephConnection)(nil),        // 2: argon.v1.CephConnection
-	(*StoreStatus)(nil),           // 3: argon.v1.StoreStatus
-	(*Meta)(nil),                  // 4: argon.v1.Meta
-	(VolumeStore)(0),              // 5: argon.v1.VolumeStore
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(CephDiskPhase)(0),            // 1: argon.v1.CephDiskPhase
+	(*Store)(nil),                 // 2: argon.v1.Store
+	(*CephConnection)(nil),        // 3: argon.v1.CephConnection
+	(*StoreStatus)(nil),           // 4: argon.v1.StoreStatus
+	(*CephDeployment)(nil),        // 5: argon.v1.CephDeployment
+	(*CephMonitor)(nil),           // 6: argon.v1.CephMonitor
+	(*CephDisk)(nil),              // 7: argon.v1.CephDisk
+	(*Meta)(nil),                  // 8: argon.v1.Meta
+	(VolumeStore)(0),              // 9: argon.v1.VolumeStore
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
 }
 var file_argon_v1_store_proto_depIdxs = []int32{
-	4, // 0: argon.v1.Store.meta:type_name -> argon.v1.Meta
-	5, // 1: argon.v1.Store.type:type_name -> argon.v1.VolumeStore
-	2, // 2: argon.v1.Store.ceph:type_name -> argon.v1.CephConnection
-	3, // 3: argon.v1.Store.status:type_name -> argon.v1.StoreStatus
-	0, // 4: argon.v1.StoreStatus.health:type_name -> argon.v1.StoreHealth
-	6, // 5: argon.v1.StoreStatus.scrubbed:type_name -> google.protobuf.Timestamp
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	8,  // 0: argon.v1.Store.meta:type_name -> argon.v1.Meta
+	9,  // 1: argon.v1.Store.type:type_name -> argon.v1.VolumeStore
+	3,  // 2: argon.v1.Store.ceph:type_name -> argon.v1.CephConnection
+	4,  // 3: argon.v1.Store.status:type_name -> argon.v1.StoreStatus
+	5,  // 4: argon.v1.Store.deployment:type_name -> argon.v1.CephDeployment
+	0,  // 5: argon.v1.StoreStatus.health:type_name -> argon.v1.StoreHealth
+	10, // 6: argon.v1.StoreStatus.scrubbed:type_name -> google.protobuf.Timestamp
+	6,  // 7: argon.v1.CephDeployment.monitors:type_name -> argon.v1.CephMonitor
+	7,  // 8: argon.v1.CephDeployment.disks:type_name -> argon.v1.CephDisk
+	1,  // 9: argon.v1.CephDisk.phase:type_name -> argon.v1.CephDiskPhase
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_store_proto_init() }
@@ -433,8 +867,8 @@ func file_argon_v1_store_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_store_proto_rawDesc), len(file_argon_v1_store_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   3,
+			NumEnums:      2,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -16,6 +16,7 @@ const (
 	CapNFSServer  = argonv1.Capability_CAPABILITY_NFS_SERVER
 	CapNFSClient  = argonv1.Capability_CAPABILITY_NFS_CLIENT
 	CapRBDClient  = argonv1.Capability_CAPABILITY_RBD_CLIENT
+	CapCephServer = argonv1.Capability_CAPABILITY_CEPH_SERVER
 )
 
 // HasCapability reports whether a server has reported a capability.
