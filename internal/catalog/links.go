@@ -185,6 +185,9 @@ func floatingIPLinks(a *argonv1.FloatingIP) []string {
 
 func appLinks(g *argonv1.App) []string {
 	links := []string{anyApp, toName(g.GetMeta().GetName()), toImage(g.GetSpec().GetTemplate().GetContainer().GetImageId())}
+	if v := g.GetSubvolume(); v != nil {
+		links = append(links, toStore(v.GetStore()))
+	}
 	if g.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}
@@ -359,6 +362,9 @@ func (st *State) MachinesAt(port uint32) iter.Seq[*argonv1.Machine] {
 func (st *State) MachinesSharing(name string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toShare(name))
 }
+
+// SharesIn yields the shares in the named store. It does not cover the built-in stores.
+func (st *State) SharesIn(store string) iter.Seq[*argonv1.App] { return st.Apps.Linked(toStore(store)) }
 
 // AppsSharing yields the apps that mount the named share.
 func (st *State) AppsSharing(name string) iter.Seq[*argonv1.App] {

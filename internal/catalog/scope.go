@@ -122,6 +122,12 @@ func (c serverScope) machine(m *argonv1.Machine) {
 			c.add(KindApp, id)
 		}
 	}
+	if m.GetSpec().GetContainer().GetExport() != nil {
+		c.add(KindApp, m.GetInstanceOf().GetAppId())
+	}
+	for _, use := range m.GetSpec().GetShares() {
+		c.add(KindApp, Named(&c.st.Apps, use.GetName()).GetMeta().GetId())
+	}
 	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
 		if AssignedTo(m, c.serverID) {
 			c.add(KindSecret, Named(&c.st.Secrets, use.GetName()).GetMeta().GetId())

@@ -625,6 +625,22 @@ func (h volumeHandler) ImportVolume(ctx context.Context, stream *connect.BidiStr
 // shareHandler implements argonv1connect.ShareServiceHandler.
 type shareHandler struct{ api *API }
 
+func (shareHandler) CreateShareSnapshot(context.Context, *connect.Request[argonv1.CreateShareSnapshotRequest]) (*connect.Response[argonv1.CreateShareSnapshotResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, nil)
+}
+
+func (shareHandler) RemoveShareSnapshot(context.Context, *connect.Request[argonv1.RemoveShareSnapshotRequest]) (*connect.Response[argonv1.RemoveShareSnapshotResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, nil)
+}
+
+func (shareHandler) MountShare(context.Context, *connect.Request[argonv1.MountShareRequest]) (*connect.Response[argonv1.MountShareResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, nil)
+}
+
+func (shareHandler) UnmountShare(context.Context, *connect.Request[argonv1.UnmountShareRequest]) (*connect.Response[argonv1.UnmountShareResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, nil)
+}
+
 func (h shareHandler) CreateShare(ctx context.Context, req *connect.Request[argonv1.CreateShareRequest]) (*connect.Response[argonv1.CreateShareResponse], error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.CreateShare)
 }

@@ -4,6 +4,9 @@
 // A share is a replicated XFS volume that NFS-Ganesha exports over NFS 4.1 and 4.2 (RFC 8881, RFC
 // 7862). Running Ganesha belongs in share/fileserver, and mounting in share/nfsmount. Deriving a
 // share's clients from the catalog belongs in control/workload/shares. See docs/decisions/0087.
+//
+// A share in a Ceph store is a CephFS subvolume instead, which apps and servers mount directly; see
+// share/cephmount and docs/decisions/0090.
 package share
 
 import (
@@ -77,6 +80,8 @@ type Mount struct {
 	// Path is the absolute mount path.
 	Path     string `json:"path"`
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// Ceph, if set, makes the client mount the share's subvolume instead of using NFS.
+	Ceph *CephAccess `json:"ceph,omitempty"`
 }
 
 // Source returns the mount's source, such as "10.0.0.5:/".

@@ -106,7 +106,9 @@ type App struct {
 	Restart uint32 `protobuf:"varint,11,opt,name=restart,proto3" json:"restart,omitempty"`
 	// The update is paused because a new instance is not healthy. The problem field gives the reason.
 	// The update resumes when that instance becomes healthy.
-	UpdatePaused  bool `protobuf:"varint,12,opt,name=update_paused,json=updatePaused,proto3" json:"update_paused,omitempty"`
+	UpdatePaused bool `protobuf:"varint,12,opt,name=update_paused,json=updatePaused,proto3" json:"update_paused,omitempty"`
+	// Set only for a share in a Ceph store.
+	Subvolume     *Subvolume `protobuf:"bytes,20,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,6 +227,191 @@ func (x *App) GetUpdatePaused() bool {
 	return false
 }
 
+func (x *App) GetSubvolume() *Subvolume {
+	if x != nil {
+		return x.Subvolume
+	}
+	return nil
+}
+
+// Subvolume is the CephFS subvolume that holds a share's files. The cluster's leader makes Ceph match it.
+type Subvolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the Store.
+	Store string `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	// The desired quota, and the quota that is in effect.
+	SizeBytes  uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	QuotaBytes uint64 `protobuf:"varint,3,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	// The share and the snapshot to copy the files from. Both are cleared when the copy is complete.
+	SourceShareId  string `protobuf:"bytes,4,opt,name=source_share_id,json=sourceShareId,proto3" json:"source_share_id,omitempty"`
+	SourceSnapshot string `protobuf:"bytes,5,opt,name=source_snapshot,json=sourceSnapshot,proto3" json:"source_snapshot,omitempty"`
+	// The subvolume's path in the file system. Empty until the subvolume and its keys exist.
+	Path string `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
+	// The snapshots, oldest first.
+	Snapshots []*SubvolumeSnapshot `protobuf:"bytes,7,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	// Why the last attempt to change the subvolume failed. The leader retries.
+	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The subvolume has been deleted or abandoned, so the share's record can be deleted.
+	Released      bool `protobuf:"varint,9,opt,name=released,proto3" json:"released,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Subvolume) Reset() {
+	*x = Subvolume{}
+	mi := &file_argon_v1_app_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Subvolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Subvolume) ProtoMessage() {}
+
+func (x *Subvolume) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_app_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Subvolume.ProtoReflect.Descriptor instead.
+func (*Subvolume) Descriptor() ([]byte, []int) {
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Subvolume) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *Subvolume) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *Subvolume) GetQuotaBytes() uint64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *Subvolume) GetSourceShareId() string {
+	if x != nil {
+		return x.SourceShareId
+	}
+	return ""
+}
+
+func (x *Subvolume) GetSourceSnapshot() string {
+	if x != nil {
+		return x.SourceSnapshot
+	}
+	return ""
+}
+
+func (x *Subvolume) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Subvolume) GetSnapshots() []*SubvolumeSnapshot {
+	if x != nil {
+		return x.Snapshots
+	}
+	return nil
+}
+
+func (x *Subvolume) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *Subvolume) GetReleased() bool {
+	if x != nil {
+		return x.Released
+	}
+	return false
+}
+
+// SubvolumeSnapshot is a snapshot of a Subvolume.
+type SubvolumeSnapshot struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The snapshot exists in Ceph.
+	Taken         bool `protobuf:"varint,2,opt,name=taken,proto3" json:"taken,omitempty"`
+	Removing      bool `protobuf:"varint,3,opt,name=removing,proto3" json:"removing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SubvolumeSnapshot) Reset() {
+	*x = SubvolumeSnapshot{}
+	mi := &file_argon_v1_app_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SubvolumeSnapshot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SubvolumeSnapshot) ProtoMessage() {}
+
+func (x *SubvolumeSnapshot) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_app_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SubvolumeSnapshot.ProtoReflect.Descriptor instead.
+func (*SubvolumeSnapshot) Descriptor() ([]byte, []int) {
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SubvolumeSnapshot) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SubvolumeSnapshot) GetTaken() bool {
+	if x != nil {
+		return x.Taken
+	}
+	return false
+}
+
+func (x *SubvolumeSnapshot) GetRemoving() bool {
+	if x != nil {
+		return x.Removing
+	}
+	return false
+}
+
 // AppSpec is the desired configuration of an app.
 type AppSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -261,7 +448,7 @@ type AppSpec struct {
 
 func (x *AppSpec) Reset() {
 	*x = AppSpec{}
-	mi := &file_argon_v1_app_proto_msgTypes[1]
+	mi := &file_argon_v1_app_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -273,7 +460,7 @@ func (x *AppSpec) String() string {
 func (*AppSpec) ProtoMessage() {}
 
 func (x *AppSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[1]
+	mi := &file_argon_v1_app_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -286,7 +473,7 @@ func (x *AppSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppSpec.ProtoReflect.Descriptor instead.
 func (*AppSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AppSpec) GetInstances() uint32 {
@@ -398,7 +585,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_argon_v1_app_proto_msgTypes[2]
+	mi := &file_argon_v1_app_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -410,7 +597,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[2]
+	mi := &file_argon_v1_app_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -423,7 +610,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Job) GetTasks() uint32 {
@@ -499,7 +686,7 @@ type AppVolume struct {
 
 func (x *AppVolume) Reset() {
 	*x = AppVolume{}
-	mi := &file_argon_v1_app_proto_msgTypes[3]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -511,7 +698,7 @@ func (x *AppVolume) String() string {
 func (*AppVolume) ProtoMessage() {}
 
 func (x *AppVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[3]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -524,7 +711,7 @@ func (x *AppVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppVolume.ProtoReflect.Descriptor instead.
 func (*AppVolume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AppVolume) GetName() string {
@@ -597,7 +784,7 @@ type AppRevision struct {
 
 func (x *AppRevision) Reset() {
 	*x = AppRevision{}
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -609,7 +796,7 @@ func (x *AppRevision) String() string {
 func (*AppRevision) ProtoMessage() {}
 
 func (x *AppRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -622,7 +809,7 @@ func (x *AppRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppRevision.ProtoReflect.Descriptor instead.
 func (*AppRevision) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AppRevision) GetRevision() uint32 {
@@ -657,7 +844,7 @@ var File_argon_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcc\x03\n" +
+	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xff\x03\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
@@ -672,7 +859,24 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\trun_ended\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\brunEnded\x12\x18\n" +
 	"\arestart\x18\v \x01(\rR\arestart\x12#\n" +
-	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\"\xe0\x04\n" +
+	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\x121\n" +
+	"\tsubvolume\x18\x14 \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\"\xb7\x02\n" +
+	"\tSubvolume\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\tR\x05store\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1f\n" +
+	"\vquota_bytes\x18\x03 \x01(\x04R\n" +
+	"quotaBytes\x12&\n" +
+	"\x0fsource_share_id\x18\x04 \x01(\tR\rsourceShareId\x12'\n" +
+	"\x0fsource_snapshot\x18\x05 \x01(\tR\x0esourceSnapshot\x12\x12\n" +
+	"\x04path\x18\x06 \x01(\tR\x04path\x129\n" +
+	"\tsnapshots\x18\a \x03(\v2\x1b.argon.v1.SubvolumeSnapshotR\tsnapshots\x12\x18\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\x12\x1a\n" +
+	"\breleased\x18\t \x01(\bR\breleased\"Y\n" +
+	"\x11SubvolumeSnapshot\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05taken\x18\x02 \x01(\bR\x05taken\x12\x1a\n" +
+	"\bremoving\x18\x03 \x01(\bR\bremoving\"\xe0\x04\n" +
 	"\aAppSpec\x12\x1c\n" +
 	"\tinstances\x18\x01 \x01(\rR\tinstances\x12\x1e\n" +
 	"\n" +
@@ -734,44 +938,48 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_argon_v1_app_proto_goTypes = []any{
 	(OnUpdateFailure)(0),          // 0: argon.v1.OnUpdateFailure
 	(*App)(nil),                   // 1: argon.v1.App
-	(*AppSpec)(nil),               // 2: argon.v1.AppSpec
-	(*Job)(nil),                   // 3: argon.v1.Job
-	(*AppVolume)(nil),             // 4: argon.v1.AppVolume
-	(*AppRevision)(nil),           // 5: argon.v1.AppRevision
-	nil,                           // 6: argon.v1.AppSpec.ServerLabelsEntry
-	(*Meta)(nil),                  // 7: argon.v1.Meta
-	(DesiredState)(0),             // 8: argon.v1.DesiredState
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-	(*MachineSpec)(nil),           // 10: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
-	(*Storage)(nil),               // 12: argon.v1.Storage
+	(*Subvolume)(nil),             // 2: argon.v1.Subvolume
+	(*SubvolumeSnapshot)(nil),     // 3: argon.v1.SubvolumeSnapshot
+	(*AppSpec)(nil),               // 4: argon.v1.AppSpec
+	(*Job)(nil),                   // 5: argon.v1.Job
+	(*AppVolume)(nil),             // 6: argon.v1.AppVolume
+	(*AppRevision)(nil),           // 7: argon.v1.AppRevision
+	nil,                           // 8: argon.v1.AppSpec.ServerLabelsEntry
+	(*Meta)(nil),                  // 9: argon.v1.Meta
+	(DesiredState)(0),             // 10: argon.v1.DesiredState
+	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
+	(*MachineSpec)(nil),           // 12: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
+	(*Storage)(nil),               // 14: argon.v1.Storage
 }
 var file_argon_v1_app_proto_depIdxs = []int32{
-	7,  // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
-	2,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec
-	8,  // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
-	5,  // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
-	9,  // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
-	9,  // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
-	10, // 6: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
-	4,  // 7: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
-	6,  // 8: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
-	3,  // 9: argon.v1.AppSpec.job:type_name -> argon.v1.Job
-	11, // 10: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
-	0,  // 11: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
-	11, // 12: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	12, // 13: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
-	2,  // 14: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
-	9,  // 15: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	9,  // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
+	4,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec
+	10, // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
+	7,  // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
+	11, // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
+	11, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
+	2,  // 6: argon.v1.App.subvolume:type_name -> argon.v1.Subvolume
+	3,  // 7: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
+	12, // 8: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
+	6,  // 9: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
+	8,  // 10: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
+	5,  // 11: argon.v1.AppSpec.job:type_name -> argon.v1.Job
+	13, // 12: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
+	0,  // 13: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
+	13, // 14: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
+	14, // 15: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
+	4,  // 16: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
+	11, // 17: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_proto_init() }
@@ -788,7 +996,7 @@ func file_argon_v1_app_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_app_proto_rawDesc), len(file_argon_v1_app_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

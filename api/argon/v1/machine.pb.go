@@ -1666,6 +1666,60 @@ func (x *ShareMount) GetReadOnly() bool {
 	return false
 }
 
+// ServerMount is the place at which a server mounts a share in its own file system.
+type ServerMount struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// The absolute path on the server.
+	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerMount) Reset() {
+	*x = ServerMount{}
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerMount) ProtoMessage() {}
+
+func (x *ServerMount) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerMount.ProtoReflect.Descriptor instead.
+func (*ServerMount) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ServerMount) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *ServerMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
 // ShareExport holds the access settings of a share. Changing them does not restart the file server.
 type ShareExport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1682,7 +1736,7 @@ type ShareExport struct {
 
 func (x *ShareExport) Reset() {
 	*x = ShareExport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1694,7 +1748,7 @@ func (x *ShareExport) String() string {
 func (*ShareExport) ProtoMessage() {}
 
 func (x *ShareExport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1707,7 +1761,7 @@ func (x *ShareExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareExport.ProtoReflect.Descriptor instead.
 func (*ShareExport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ShareExport) GetRootSquash() bool {
@@ -1744,7 +1798,7 @@ type ShareGrant struct {
 
 func (x *ShareGrant) Reset() {
 	*x = ShareGrant{}
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1756,7 +1810,7 @@ func (x *ShareGrant) String() string {
 func (*ShareGrant) ProtoMessage() {}
 
 func (x *ShareGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1769,7 +1823,7 @@ func (x *ShareGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareGrant.ProtoReflect.Descriptor instead.
 func (*ShareGrant) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ShareGrant) GetCidr() string {
@@ -1809,7 +1863,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1875,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1888,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Model) GetProfile() string {
@@ -1961,14 +2015,17 @@ type Container struct {
 	// has no image. To create one, give the size of its volume and leave the other fields unset.
 	Bus bool `protobuf:"varint,14,opt,name=bus,proto3" json:"bus,omitempty"`
 	// If set, the container is the file server of a share. Only ShareService can set this field.
-	Export        *ShareExport `protobuf:"bytes,15,opt,name=export,proto3" json:"export,omitempty"`
+	Export *ShareExport `protobuf:"bytes,15,opt,name=export,proto3" json:"export,omitempty"`
+	// If set, the container holds a server's mount of the share in MachineSpec.shares. Only
+	// ShareService sets this field.
+	ServerMount   *ServerMount `protobuf:"bytes,16,opt,name=server_mount,json=serverMount,proto3" json:"server_mount,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1980,7 +2037,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1993,7 +2050,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Container) GetImageId() string {
@@ -2115,6 +2172,13 @@ func (x *Container) GetExport() *ShareExport {
 	return nil
 }
 
+func (x *Container) GetServerMount() *ServerMount {
+	if x != nil {
+		return x.ServerMount
+	}
+	return nil
+}
+
 // SecretRef exposes a secret to an instance, in an environment variable or in a file that only the
 // instance's user can read.
 type SecretRef struct {
@@ -2133,7 +2197,7 @@ type SecretRef struct {
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2145,7 +2209,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2158,7 +2222,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SecretRef) GetName() string {
@@ -2201,7 +2265,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2213,7 +2277,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2226,7 +2290,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Mount) GetPath() string {
@@ -2266,7 +2330,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2342,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2355,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HealthCheck) GetHttpPath() string {
@@ -2341,7 +2405,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2417,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2430,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Limits) GetCpuPercent() uint32 {
@@ -2416,7 +2480,7 @@ type PublishedPort struct {
 
 func (x *PublishedPort) Reset() {
 	*x = PublishedPort{}
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2428,7 +2492,7 @@ func (x *PublishedPort) String() string {
 func (*PublishedPort) ProtoMessage() {}
 
 func (x *PublishedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2441,7 +2505,7 @@ func (x *PublishedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishedPort.ProtoReflect.Descriptor instead.
 func (*PublishedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PublishedPort) GetClusterPort() uint32 {
@@ -2484,7 +2548,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2560,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2573,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NetworkInterface) GetMac() string {
@@ -2556,7 +2620,7 @@ type CloudInit struct {
 
 func (x *CloudInit) Reset() {
 	*x = CloudInit{}
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2632,7 @@ func (x *CloudInit) String() string {
 func (*CloudInit) ProtoMessage() {}
 
 func (x *CloudInit) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2645,7 @@ func (x *CloudInit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloudInit.ProtoReflect.Descriptor instead.
 func (*CloudInit) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CloudInit) GetRevision() uint32 {
@@ -2658,7 +2722,7 @@ type MachineRun struct {
 
 func (x *MachineRun) Reset() {
 	*x = MachineRun{}
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2670,7 +2734,7 @@ func (x *MachineRun) String() string {
 func (*MachineRun) ProtoMessage() {}
 
 func (x *MachineRun) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2683,7 +2747,7 @@ func (x *MachineRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineRun.ProtoReflect.Descriptor instead.
 func (*MachineRun) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MachineRun) GetDesired() DesiredState {
@@ -2753,7 +2817,7 @@ type Resume struct {
 
 func (x *Resume) Reset() {
 	*x = Resume{}
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2829,7 @@ func (x *Resume) String() string {
 func (*Resume) ProtoMessage() {}
 
 func (x *Resume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2842,7 @@ func (x *Resume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resume.ProtoReflect.Descriptor instead.
 func (*Resume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Resume) GetCheckpointId() string {
@@ -2848,7 +2912,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +2924,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +2937,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Assignment) GetServerId() string {
@@ -2989,7 +3053,7 @@ type Hardware struct {
 
 func (x *Hardware) Reset() {
 	*x = Hardware{}
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3001,7 +3065,7 @@ func (x *Hardware) String() string {
 func (*Hardware) ProtoMessage() {}
 
 func (x *Hardware) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3014,7 +3078,7 @@ func (x *Hardware) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hardware.ProtoReflect.Descriptor instead.
 func (*Hardware) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Hardware) GetCpus() uint32 {
@@ -3127,7 +3191,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3139,7 +3203,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3152,7 +3216,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Device) GetId() string {
@@ -3188,7 +3252,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3200,7 +3264,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3213,7 +3277,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Move) GetFromServerId() string {
@@ -3275,7 +3339,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3351,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3364,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Migration) GetId() string {
@@ -3377,7 +3441,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3453,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3466,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MigrationProgress) GetTransferredBytes() uint64 {
@@ -3476,7 +3540,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3488,7 +3552,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3501,7 +3565,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MigrationReport) GetId() string {
@@ -3624,7 +3688,7 @@ type MachineStatus struct {
 
 func (x *MachineStatus) Reset() {
 	*x = MachineStatus{}
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3636,7 +3700,7 @@ func (x *MachineStatus) String() string {
 func (*MachineStatus) ProtoMessage() {}
 
 func (x *MachineStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3649,7 +3713,7 @@ func (x *MachineStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineStatus.ProtoReflect.Descriptor instead.
 func (*MachineStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MachineStatus) GetState() MachineState {
@@ -3763,7 +3827,7 @@ type ReportedState struct {
 
 func (x *ReportedState) Reset() {
 	*x = ReportedState{}
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3839,7 @@ func (x *ReportedState) String() string {
 func (*ReportedState) ProtoMessage() {}
 
 func (x *ReportedState) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3852,7 @@ func (x *ReportedState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportedState.ProtoReflect.Descriptor instead.
 func (*ReportedState) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReportedState) GetState() MachineState {
@@ -3825,7 +3889,7 @@ type DiskSize struct {
 
 func (x *DiskSize) Reset() {
 	*x = DiskSize{}
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3837,7 +3901,7 @@ func (x *DiskSize) String() string {
 func (*DiskSize) ProtoMessage() {}
 
 func (x *DiskSize) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3850,7 +3914,7 @@ func (x *DiskSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskSize.ProtoReflect.Descriptor instead.
 func (*DiskSize) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DiskSize) GetVolumeId() string {
@@ -3886,7 +3950,7 @@ type GuestInfo struct {
 
 func (x *GuestInfo) Reset() {
 	*x = GuestInfo{}
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3898,7 +3962,7 @@ func (x *GuestInfo) String() string {
 func (*GuestInfo) ProtoMessage() {}
 
 func (x *GuestInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3911,7 +3975,7 @@ func (x *GuestInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestInfo.ProtoReflect.Descriptor instead.
 func (*GuestInfo) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GuestInfo) GetHostname() string {
@@ -4003,7 +4067,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"ShareMount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\"w\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\">\n" +
+	"\vServerMount\x12\x1b\n" +
+	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\"w\n" +
 	"\vShareExport\x12\x1f\n" +
 	"\vroot_squash\x18\x01 \x01(\bR\n" +
 	"rootSquash\x12\x1b\n" +
@@ -4027,7 +4094,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
 	"secureBoot\x121\n" +
-	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\xcf\x04\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\x89\x05\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -4047,7 +4114,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"pids_limit\x18) \x01(\rR\tpidsLimit\x12'\n" +
 	"\x0fmessaging_group\x18\r \x01(\tR\x0emessagingGroup\x12\x10\n" +
 	"\x03bus\x18\x0e \x01(\bR\x03bus\x12-\n" +
-	"\x06export\x18\x0f \x01(\v2\x15.argon.v1.ShareExportR\x06export\"i\n" +
+	"\x06export\x18\x0f \x01(\v2\x15.argon.v1.ShareExportR\x06export\x128\n" +
+	"\fserver_mount\x18\x10 \x01(\v2\x15.argon.v1.ServerMountR\vserverMount\"i\n" +
 	"\tSecretRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bvariable\x18\x02 \x01(\tR\bvariable\x12\x12\n" +
@@ -4326,7 +4394,7 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
 	(VideoModel)(0),               // 1: argon.v1.VideoModel
@@ -4352,61 +4420,62 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(*TaskResult)(nil),            // 21: argon.v1.TaskResult
 	(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
 	(*ShareMount)(nil),            // 23: argon.v1.ShareMount
-	(*ShareExport)(nil),           // 24: argon.v1.ShareExport
-	(*ShareGrant)(nil),            // 25: argon.v1.ShareGrant
-	(*Model)(nil),                 // 26: argon.v1.Model
-	(*Container)(nil),             // 27: argon.v1.Container
-	(*SecretRef)(nil),             // 28: argon.v1.SecretRef
-	(*Mount)(nil),                 // 29: argon.v1.Mount
-	(*HealthCheck)(nil),           // 30: argon.v1.HealthCheck
-	(*Limits)(nil),                // 31: argon.v1.Limits
-	(*PublishedPort)(nil),         // 32: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 33: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 34: argon.v1.CloudInit
-	(*MachineRun)(nil),            // 35: argon.v1.MachineRun
-	(*Resume)(nil),                // 36: argon.v1.Resume
-	(*Assignment)(nil),            // 37: argon.v1.Assignment
-	(*Hardware)(nil),              // 38: argon.v1.Hardware
-	(*Device)(nil),                // 39: argon.v1.Device
-	(*Move)(nil),                  // 40: argon.v1.Move
-	(*Migration)(nil),             // 41: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 42: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 43: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 44: argon.v1.MachineStatus
-	(*ReportedState)(nil),         // 45: argon.v1.ReportedState
-	(*DiskSize)(nil),              // 46: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 47: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 48: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 49: google.protobuf.Timestamp
-	(Acceleration)(0),             // 50: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 51: google.protobuf.Duration
-	(CpuLevel)(0),                 // 52: argon.v1.CpuLevel
+	(*ServerMount)(nil),           // 24: argon.v1.ServerMount
+	(*ShareExport)(nil),           // 25: argon.v1.ShareExport
+	(*ShareGrant)(nil),            // 26: argon.v1.ShareGrant
+	(*Model)(nil),                 // 27: argon.v1.Model
+	(*Container)(nil),             // 28: argon.v1.Container
+	(*SecretRef)(nil),             // 29: argon.v1.SecretRef
+	(*Mount)(nil),                 // 30: argon.v1.Mount
+	(*HealthCheck)(nil),           // 31: argon.v1.HealthCheck
+	(*Limits)(nil),                // 32: argon.v1.Limits
+	(*PublishedPort)(nil),         // 33: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 34: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 35: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 36: argon.v1.MachineRun
+	(*Resume)(nil),                // 37: argon.v1.Resume
+	(*Assignment)(nil),            // 38: argon.v1.Assignment
+	(*Hardware)(nil),              // 39: argon.v1.Hardware
+	(*Device)(nil),                // 40: argon.v1.Device
+	(*Move)(nil),                  // 41: argon.v1.Move
+	(*Migration)(nil),             // 42: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 43: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 44: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 45: argon.v1.MachineStatus
+	(*ReportedState)(nil),         // 46: argon.v1.ReportedState
+	(*DiskSize)(nil),              // 47: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 48: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 49: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 50: google.protobuf.Timestamp
+	(Acceleration)(0),             // 51: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 52: google.protobuf.Duration
+	(CpuLevel)(0),                 // 53: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	48, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	49, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	22, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	35, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	37, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	44, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	36, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	38, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	45, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
 	20, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
 	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
 	21, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	49, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	33, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	32, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	50, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	50, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	34, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	33, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	51, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
 	14, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	31, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	34, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	32, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	35, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
 	15, // 15: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	51, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	51, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	27, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	52, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	52, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	28, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
 	13, // 19: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
 	12, // 20: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	26, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	27, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
 	23, // 22: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
-	25, // 23: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	26, // 23: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
 	6,  // 24: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
 	7,  // 25: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
 	8,  // 26: argon.v1.Model.nic:type_name -> argon.v1.NicModel
@@ -4418,49 +4487,50 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	3,  // 32: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
 	4,  // 33: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
 	5,  // 34: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	29, // 35: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	30, // 36: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	28, // 37: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	24, // 38: argon.v1.Container.export:type_name -> argon.v1.ShareExport
-	51, // 39: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	16, // 40: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	36, // 41: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	11, // 42: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	40, // 43: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	41, // 44: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	43, // 45: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	38, // 46: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	49, // 47: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	39, // 48: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	39, // 49: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	52, // 50: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	11, // 51: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	49, // 52: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	17, // 53: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	49, // 54: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	49, // 55: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	42, // 56: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	51, // 57: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	49, // 58: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	49, // 59: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	42, // 60: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	51, // 61: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	49, // 62: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	49, // 63: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	49, // 64: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	18, // 65: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	49, // 66: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	50, // 67: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	47, // 68: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	46, // 69: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	45, // 70: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
-	18, // 71: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	49, // 72: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	73, // [73:73] is the sub-list for method output_type
-	73, // [73:73] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	30, // 35: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	31, // 36: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	29, // 37: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	25, // 38: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	24, // 39: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
+	52, // 40: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	16, // 41: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	37, // 42: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	11, // 43: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	41, // 44: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	42, // 45: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	44, // 46: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	39, // 47: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	50, // 48: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	40, // 49: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	40, // 50: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	53, // 51: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	11, // 52: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	50, // 53: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	17, // 54: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	50, // 55: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	50, // 56: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	43, // 57: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	52, // 58: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	50, // 59: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	50, // 60: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	43, // 61: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	52, // 62: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	50, // 63: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	50, // 64: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	50, // 65: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	18, // 66: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	50, // 67: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	51, // 68: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	48, // 69: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	47, // 70: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	46, // 71: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
+	18, // 72: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	50, // 73: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	74, // [74:74] is the sub-list for method output_type
+	74, // [74:74] is the sub-list for method input_type
+	74, // [74:74] is the sub-list for extension type_name
+	74, // [74:74] is the sub-list for extension extendee
+	0,  // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -4476,7 +4546,7 @@ func file_argon_v1_machine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
 			NumEnums:      19,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -46,31 +46,39 @@ const (
 	Capability_CAPABILITY_RBD_CLIENT Capability = 7
 	// The server can run Ceph's monitor, manager, OSD and metadata server.
 	Capability_CAPABILITY_CEPH_SERVER Capability = 8
+	// The server has Ceph's client programs, and either the kernel's CephFS client or ceph-fuse.
+	Capability_CAPABILITY_CEPHFS_CLIENT Capability = 10
+	// The server has NFS-Ganesha's Ceph backend.
+	Capability_CAPABILITY_CEPHFS_GATEWAY Capability = 11
 )
 
 // Enum value maps for Capability.
 var (
 	Capability_name = map[int32]string{
-		0: "CAPABILITY_UNSPECIFIED",
-		1: "CAPABILITY_NETWORKS",
-		2: "CAPABILITY_VLANS",
-		3: "CAPABILITY_CONTAINERS",
-		4: "CAPABILITY_TPM",
-		5: "CAPABILITY_NFS_SERVER",
-		6: "CAPABILITY_NFS_CLIENT",
-		7: "CAPABILITY_RBD_CLIENT",
-		8: "CAPABILITY_CEPH_SERVER",
+		0:  "CAPABILITY_UNSPECIFIED",
+		1:  "CAPABILITY_NETWORKS",
+		2:  "CAPABILITY_VLANS",
+		3:  "CAPABILITY_CONTAINERS",
+		4:  "CAPABILITY_TPM",
+		5:  "CAPABILITY_NFS_SERVER",
+		6:  "CAPABILITY_NFS_CLIENT",
+		7:  "CAPABILITY_RBD_CLIENT",
+		8:  "CAPABILITY_CEPH_SERVER",
+		10: "CAPABILITY_CEPHFS_CLIENT",
+		11: "CAPABILITY_CEPHFS_GATEWAY",
 	}
 	Capability_value = map[string]int32{
-		"CAPABILITY_UNSPECIFIED": 0,
-		"CAPABILITY_NETWORKS":    1,
-		"CAPABILITY_VLANS":       2,
-		"CAPABILITY_CONTAINERS":  3,
-		"CAPABILITY_TPM":         4,
-		"CAPABILITY_NFS_SERVER":  5,
-		"CAPABILITY_NFS_CLIENT":  6,
-		"CAPABILITY_RBD_CLIENT":  7,
-		"CAPABILITY_CEPH_SERVER": 8,
+		"CAPABILITY_UNSPECIFIED":    0,
+		"CAPABILITY_NETWORKS":       1,
+		"CAPABILITY_VLANS":          2,
+		"CAPABILITY_CONTAINERS":     3,
+		"CAPABILITY_TPM":            4,
+		"CAPABILITY_NFS_SERVER":     5,
+		"CAPABILITY_NFS_CLIENT":     6,
+		"CAPABILITY_RBD_CLIENT":     7,
+		"CAPABILITY_CEPH_SERVER":    8,
+		"CAPABILITY_CEPHFS_CLIENT":  10,
+		"CAPABILITY_CEPHFS_GATEWAY": 11,
 	}
 )
 
@@ -1765,7 +1773,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xf3\x01\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xb0\x02\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -1776,7 +1784,10 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x15CAPABILITY_NFS_SERVER\x10\x05\x12\x19\n" +
 	"\x15CAPABILITY_NFS_CLIENT\x10\x06\x12\x19\n" +
 	"\x15CAPABILITY_RBD_CLIENT\x10\a\x12\x1a\n" +
-	"\x16CAPABILITY_CEPH_SERVER\x10\b*M\n" +
+	"\x16CAPABILITY_CEPH_SERVER\x10\b\x12\x1c\n" +
+	"\x18CAPABILITY_CEPHFS_CLIENT\x10\n" +
+	"\x12\x1d\n" +
+	"\x19CAPABILITY_CEPHFS_GATEWAY\x10\v*M\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +

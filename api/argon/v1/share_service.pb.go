@@ -26,10 +26,10 @@ const (
 // ShareSpec is the desired configuration of a share.
 type ShareSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The size of the share's volume, in whole MiB and at least 320 MiB. It can only grow. For a new
+	// The size of the share, in whole MiB and at least 320 MiB. It can only grow. For a new
 	// share, 0 means 10 GiB, or the size of the snapshot that the share is created from.
 	SizeBytes uint64 `protobuf:"varint,1,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// The number of replicas, 1 to 3. For a new share, 0 means 2.
+	// The number of replicas, 1 to 3. For a new share, 0 means 2. It must be 0 in a Ceph store.
 	Replicas uint32 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// The network in which the share has its IP addresses. Requests may also give its name. For a new
 	// share, empty means the default network, or the network of the share that it is cloned from. It
@@ -37,8 +37,11 @@ type ShareSpec struct {
 	NetworkId string `protobuf:"bytes,3,opt,name=network_id,json=networkId,proto3" json:"network_id,omitempty"`
 	// The memory limit of the file server, which includes its page cache. For a new share, 0 means
 	// 512 MiB. Changing it restarts the file server.
-	MemoryBytes   uint64       `protobuf:"varint,4,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	Export        *ShareExport `protobuf:"bytes,5,opt,name=export,proto3" json:"export,omitempty"`
+	MemoryBytes uint64       `protobuf:"varint,4,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	Export      *ShareExport `protobuf:"bytes,5,opt,name=export,proto3" json:"export,omitempty"`
+	// "mirror" or the name of a Store. For a new share, empty means the cluster's default store, or the
+	// store of the share that it is cloned from. It cannot be changed.
+	Store         string `protobuf:"bytes,6,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -108,6 +111,13 @@ func (x *ShareSpec) GetExport() *ShareExport {
 	return nil
 }
 
+func (x *ShareSpec) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
 // ShareView is a share with its current state.
 type ShareView struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -115,7 +125,8 @@ type ShareView struct {
 	Spec  *ShareSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The file server. Unset until the controller has created it.
 	FileServer *MachineView `protobuf:"bytes,3,opt,name=file_server,json=fileServer,proto3" json:"file_server,omitempty"`
-	// The names of the share's volume and network.
+	// The names of the share's volume and network. In a Ceph store, the volume holds only the file
+	// server's recovery records.
 	Volume  string `protobuf:"bytes,4,opt,name=volume,proto3" json:"volume,omitempty"`
 	Network string `protobuf:"bytes,5,opt,name=network,proto3" json:"network,omitempty"`
 	// The share's IP addresses in its network, which never change.
@@ -129,7 +140,9 @@ type ShareView struct {
 	// The names of the share's snapshots, oldest first.
 	Snapshots []string `protobuf:"bytes,10,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// A one-line reason why the share is not in its desired state.
-	Problem       string `protobuf:"bytes,11,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem string `protobuf:"bytes,11,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Set only for a share in a Ceph store.
+	Subvolume     *Subvolume `protobuf:"bytes,12,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -239,6 +252,13 @@ func (x *ShareView) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *ShareView) GetSubvolume() *Subvolume {
+	if x != nil {
+		return x.Subvolume
+	}
+	return nil
 }
 
 type CreateShareRequest struct {
@@ -716,7 +736,9 @@ type RemoveShareRequest struct {
 	// See RemoveAppRequest.accepted_losses.
 	AcceptedLosses []string `protobuf:"bytes,3,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
 	// Accept all losses without listing them. This does not override deletion protection.
-	AcceptLoss    bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	AcceptLoss bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	// Remove the share even if its subvolume and keys cannot be deleted from its Ceph store.
+	Abandon       bool `protobuf:"varint,5,opt,name=abandon,proto3" json:"abandon,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -779,6 +801,13 @@ func (x *RemoveShareRequest) GetAcceptLoss() bool {
 	return false
 }
 
+func (x *RemoveShareRequest) GetAbandon() bool {
+	if x != nil {
+		return x.Abandon
+	}
+	return false
+}
+
 type RemoveShareResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -815,11 +844,407 @@ func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{11}
 }
 
+type CreateShareSnapshotRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateShareSnapshotRequest) Reset() {
+	*x = CreateShareSnapshotRequest{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateShareSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateShareSnapshotRequest) ProtoMessage() {}
+
+func (x *CreateShareSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateShareSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*CreateShareSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *CreateShareSnapshotRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateShareSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+type CreateShareSnapshotResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Share         *ShareView             `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateShareSnapshotResponse) Reset() {
+	*x = CreateShareSnapshotResponse{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateShareSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateShareSnapshotResponse) ProtoMessage() {}
+
+func (x *CreateShareSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateShareSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*CreateShareSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *CreateShareSnapshotResponse) GetShare() *ShareView {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
+type RemoveShareSnapshotRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveShareSnapshotRequest) Reset() {
+	*x = RemoveShareSnapshotRequest{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveShareSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveShareSnapshotRequest) ProtoMessage() {}
+
+func (x *RemoveShareSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveShareSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*RemoveShareSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RemoveShareSnapshotRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemoveShareSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+type RemoveShareSnapshotResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveShareSnapshotResponse) Reset() {
+	*x = RemoveShareSnapshotResponse{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveShareSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveShareSnapshotResponse) ProtoMessage() {}
+
+func (x *RemoveShareSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveShareSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*RemoveShareSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{15}
+}
+
+type MountShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The server's name.
+	Server string `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	// The absolute path of an empty directory on the server. It is created if it is missing.
+	Path          string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	ReadOnly      bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountShareRequest) Reset() {
+	*x = MountShareRequest{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountShareRequest) ProtoMessage() {}
+
+func (x *MountShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountShareRequest.ProtoReflect.Descriptor instead.
+func (*MountShareRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *MountShareRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MountShareRequest) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *MountShareRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *MountShareRequest) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+type MountShareResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the app that holds the mount. The share is mounted while the app's instance runs.
+	App           string `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountShareResponse) Reset() {
+	*x = MountShareResponse{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountShareResponse) ProtoMessage() {}
+
+func (x *MountShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountShareResponse.ProtoReflect.Descriptor instead.
+func (*MountShareResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *MountShareResponse) GetApp() string {
+	if x != nil {
+		return x.App
+	}
+	return ""
+}
+
+type UnmountShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The server's name.
+	Server        string `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	Path          string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnmountShareRequest) Reset() {
+	*x = UnmountShareRequest{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnmountShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnmountShareRequest) ProtoMessage() {}
+
+func (x *UnmountShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnmountShareRequest.ProtoReflect.Descriptor instead.
+func (*UnmountShareRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *UnmountShareRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UnmountShareRequest) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *UnmountShareRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+type UnmountShareResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnmountShareResponse) Reset() {
+	*x = UnmountShareResponse{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnmountShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnmountShareResponse) ProtoMessage() {}
+
+func (x *UnmountShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnmountShareResponse.ProtoReflect.Descriptor instead.
+func (*UnmountShareResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{19}
+}
+
 var File_argon_v1_share_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/share_service.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\"\xb7\x01\n" +
+	"\x1cargon/v1/share_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\"\xcd\x01\n" +
 	"\tShareSpec\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x12\x1a\n" +
@@ -827,7 +1252,8 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\n" +
 	"network_id\x18\x03 \x01(\tR\tnetworkId\x12!\n" +
 	"\fmemory_bytes\x18\x04 \x01(\x04R\vmemoryBytes\x12-\n" +
-	"\x06export\x18\x05 \x01(\v2\x15.argon.v1.ShareExportR\x06export\"\xfd\x02\n" +
+	"\x06export\x18\x05 \x01(\v2\x15.argon.v1.ShareExportR\x06export\x12\x14\n" +
+	"\x05store\x18\x06 \x01(\tR\x05store\"\xb0\x03\n" +
 	"\tShareView\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
 	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ShareSpecR\x04spec\x126\n" +
@@ -841,7 +1267,8 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\x05users\x18\t \x03(\tR\x05users\x12\x1c\n" +
 	"\tsnapshots\x18\n" +
 	" \x03(\tR\tsnapshots\x12\x18\n" +
-	"\aproblem\x18\v \x01(\tR\aproblem\"\xc2\x02\n" +
+	"\aproblem\x18\v \x01(\tR\aproblem\x121\n" +
+	"\tsubvolume\x18\f \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\"\xc2\x02\n" +
 	"\x12CreateShareRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
 	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ShareSpecR\x04spec\x12@\n" +
@@ -879,14 +1306,36 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
 	"\x14_deletion_protection\"=\n" +
 	"\x10SetShareResponse\x12)\n" +
-	"\x05share\x18\x01 \x01(\v2\x13.argon.v1.ShareViewR\x05share\"\x8e\x01\n" +
+	"\x05share\x18\x01 \x01(\v2\x13.argon.v1.ShareViewR\x05share\"\xa8\x01\n" +
 	"\x12RemoveShareRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12'\n" +
 	"\x0faccepted_losses\x18\x03 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
 	"\vaccept_loss\x18\x04 \x01(\bR\n" +
-	"acceptLoss\"\x15\n" +
-	"\x13RemoveShareResponse2\xca\x03\n" +
+	"acceptLoss\x12\x18\n" +
+	"\aabandon\x18\x05 \x01(\bR\aabandon\"\x15\n" +
+	"\x13RemoveShareResponse\"L\n" +
+	"\x1aCreateShareSnapshotRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"H\n" +
+	"\x1bCreateShareSnapshotResponse\x12)\n" +
+	"\x05share\x18\x01 \x01(\v2\x13.argon.v1.ShareViewR\x05share\"L\n" +
+	"\x1aRemoveShareSnapshotRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"\x1d\n" +
+	"\x1bRemoveShareSnapshotResponse\"p\n" +
+	"\x11MountShareRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\x12\x1b\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\"&\n" +
+	"\x12MountShareResponse\x12\x10\n" +
+	"\x03app\x18\x01 \x01(\tR\x03app\"U\n" +
+	"\x13UnmountShareRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\"\x16\n" +
+	"\x14UnmountShareResponse2\xf0\x06\n" +
 	"\fShareService\x12[\n" +
 	"\vCreateShare\x12\x1c.argon.v1.CreateShareRequest\x1a\x1d.argon.v1.CreateShareResponse\"\x0f\x8a\xb5\x18\v\n" +
 	"\x05share\x10\x06\x18\x01\x12X\n" +
@@ -898,7 +1347,16 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\bSetShare\x12\x19.argon.v1.SetShareRequest\x1a\x1a.argon.v1.SetShareResponse\"\x0f\x8a\xb5\x18\v\n" +
 	"\x05share\x10\a\x18\x01\x12[\n" +
 	"\vRemoveShare\x12\x1c.argon.v1.RemoveShareRequest\x1a\x1d.argon.v1.RemoveShareResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x05share\x10\b\x18\x01\x12s\n" +
+	"\x13CreateShareSnapshot\x12$.argon.v1.CreateShareSnapshotRequest\x1a%.argon.v1.CreateShareSnapshotResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05share\x10\a\x18\x01\x12s\n" +
+	"\x13RemoveShareSnapshot\x12$.argon.v1.RemoveShareSnapshotRequest\x1a%.argon.v1.RemoveShareSnapshotResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05share\x10\a\x18\x01\x12Y\n" +
+	"\n" +
+	"MountShare\x12\x1b.argon.v1.MountShareRequest\x1a\x1c.argon.v1.MountShareResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x01\x12_\n" +
+	"\fUnmountShare\x12\x1d.argon.v1.UnmountShareRequest\x1a\x1e.argon.v1.UnmountShareResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\a\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_share_service_proto_rawDescOnce sync.Once
@@ -912,56 +1370,75 @@ func file_argon_v1_share_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_share_service_proto_rawDescData
 }
 
-var file_argon_v1_share_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_argon_v1_share_service_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_argon_v1_share_service_proto_goTypes = []any{
-	(*ShareSpec)(nil),           // 0: argon.v1.ShareSpec
-	(*ShareView)(nil),           // 1: argon.v1.ShareView
-	(*CreateShareRequest)(nil),  // 2: argon.v1.CreateShareRequest
-	(*CreateShareResponse)(nil), // 3: argon.v1.CreateShareResponse
-	(*ListSharesRequest)(nil),   // 4: argon.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),  // 5: argon.v1.ListSharesResponse
-	(*GetShareRequest)(nil),     // 6: argon.v1.GetShareRequest
-	(*GetShareResponse)(nil),    // 7: argon.v1.GetShareResponse
-	(*SetShareRequest)(nil),     // 8: argon.v1.SetShareRequest
-	(*SetShareResponse)(nil),    // 9: argon.v1.SetShareResponse
-	(*RemoveShareRequest)(nil),  // 10: argon.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil), // 11: argon.v1.RemoveShareResponse
-	nil,                         // 12: argon.v1.CreateShareRequest.LabelsEntry
-	nil,                         // 13: argon.v1.SetShareRequest.LabelsEntry
-	(*ShareExport)(nil),         // 14: argon.v1.ShareExport
-	(*Meta)(nil),                // 15: argon.v1.Meta
-	(*MachineView)(nil),         // 16: argon.v1.MachineView
-	(*ShareUsage)(nil),          // 17: argon.v1.ShareUsage
+	(*ShareSpec)(nil),                   // 0: argon.v1.ShareSpec
+	(*ShareView)(nil),                   // 1: argon.v1.ShareView
+	(*CreateShareRequest)(nil),          // 2: argon.v1.CreateShareRequest
+	(*CreateShareResponse)(nil),         // 3: argon.v1.CreateShareResponse
+	(*ListSharesRequest)(nil),           // 4: argon.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),          // 5: argon.v1.ListSharesResponse
+	(*GetShareRequest)(nil),             // 6: argon.v1.GetShareRequest
+	(*GetShareResponse)(nil),            // 7: argon.v1.GetShareResponse
+	(*SetShareRequest)(nil),             // 8: argon.v1.SetShareRequest
+	(*SetShareResponse)(nil),            // 9: argon.v1.SetShareResponse
+	(*RemoveShareRequest)(nil),          // 10: argon.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),         // 11: argon.v1.RemoveShareResponse
+	(*CreateShareSnapshotRequest)(nil),  // 12: argon.v1.CreateShareSnapshotRequest
+	(*CreateShareSnapshotResponse)(nil), // 13: argon.v1.CreateShareSnapshotResponse
+	(*RemoveShareSnapshotRequest)(nil),  // 14: argon.v1.RemoveShareSnapshotRequest
+	(*RemoveShareSnapshotResponse)(nil), // 15: argon.v1.RemoveShareSnapshotResponse
+	(*MountShareRequest)(nil),           // 16: argon.v1.MountShareRequest
+	(*MountShareResponse)(nil),          // 17: argon.v1.MountShareResponse
+	(*UnmountShareRequest)(nil),         // 18: argon.v1.UnmountShareRequest
+	(*UnmountShareResponse)(nil),        // 19: argon.v1.UnmountShareResponse
+	nil,                                 // 20: argon.v1.CreateShareRequest.LabelsEntry
+	nil,                                 // 21: argon.v1.SetShareRequest.LabelsEntry
+	(*ShareExport)(nil),                 // 22: argon.v1.ShareExport
+	(*Meta)(nil),                        // 23: argon.v1.Meta
+	(*MachineView)(nil),                 // 24: argon.v1.MachineView
+	(*ShareUsage)(nil),                  // 25: argon.v1.ShareUsage
+	(*Subvolume)(nil),                   // 26: argon.v1.Subvolume
 }
 var file_argon_v1_share_service_proto_depIdxs = []int32{
-	14, // 0: argon.v1.ShareSpec.export:type_name -> argon.v1.ShareExport
-	15, // 1: argon.v1.ShareView.meta:type_name -> argon.v1.Meta
+	22, // 0: argon.v1.ShareSpec.export:type_name -> argon.v1.ShareExport
+	23, // 1: argon.v1.ShareView.meta:type_name -> argon.v1.Meta
 	0,  // 2: argon.v1.ShareView.spec:type_name -> argon.v1.ShareSpec
-	16, // 3: argon.v1.ShareView.file_server:type_name -> argon.v1.MachineView
-	17, // 4: argon.v1.ShareView.usage:type_name -> argon.v1.ShareUsage
-	0,  // 5: argon.v1.CreateShareRequest.spec:type_name -> argon.v1.ShareSpec
-	12, // 6: argon.v1.CreateShareRequest.labels:type_name -> argon.v1.CreateShareRequest.LabelsEntry
-	1,  // 7: argon.v1.CreateShareResponse.share:type_name -> argon.v1.ShareView
-	1,  // 8: argon.v1.ListSharesResponse.shares:type_name -> argon.v1.ShareView
-	1,  // 9: argon.v1.GetShareResponse.share:type_name -> argon.v1.ShareView
-	0,  // 10: argon.v1.SetShareRequest.spec:type_name -> argon.v1.ShareSpec
-	13, // 11: argon.v1.SetShareRequest.labels:type_name -> argon.v1.SetShareRequest.LabelsEntry
-	1,  // 12: argon.v1.SetShareResponse.share:type_name -> argon.v1.ShareView
-	2,  // 13: argon.v1.ShareService.CreateShare:input_type -> argon.v1.CreateShareRequest
-	4,  // 14: argon.v1.ShareService.ListShares:input_type -> argon.v1.ListSharesRequest
-	6,  // 15: argon.v1.ShareService.GetShare:input_type -> argon.v1.GetShareRequest
-	8,  // 16: argon.v1.ShareService.SetShare:input_type -> argon.v1.SetShareRequest
-	10, // 17: argon.v1.ShareService.RemoveShare:input_type -> argon.v1.RemoveShareRequest
-	3,  // 18: argon.v1.ShareService.CreateShare:output_type -> argon.v1.CreateShareResponse
-	5,  // 19: argon.v1.ShareService.ListShares:output_type -> argon.v1.ListSharesResponse
-	7,  // 20: argon.v1.ShareService.GetShare:output_type -> argon.v1.GetShareResponse
-	9,  // 21: argon.v1.ShareService.SetShare:output_type -> argon.v1.SetShareResponse
-	11, // 22: argon.v1.ShareService.RemoveShare:output_type -> argon.v1.RemoveShareResponse
-	18, // [18:23] is the sub-list for method output_type
-	13, // [13:18] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	24, // 3: argon.v1.ShareView.file_server:type_name -> argon.v1.MachineView
+	25, // 4: argon.v1.ShareView.usage:type_name -> argon.v1.ShareUsage
+	26, // 5: argon.v1.ShareView.subvolume:type_name -> argon.v1.Subvolume
+	0,  // 6: argon.v1.CreateShareRequest.spec:type_name -> argon.v1.ShareSpec
+	20, // 7: argon.v1.CreateShareRequest.labels:type_name -> argon.v1.CreateShareRequest.LabelsEntry
+	1,  // 8: argon.v1.CreateShareResponse.share:type_name -> argon.v1.ShareView
+	1,  // 9: argon.v1.ListSharesResponse.shares:type_name -> argon.v1.ShareView
+	1,  // 10: argon.v1.GetShareResponse.share:type_name -> argon.v1.ShareView
+	0,  // 11: argon.v1.SetShareRequest.spec:type_name -> argon.v1.ShareSpec
+	21, // 12: argon.v1.SetShareRequest.labels:type_name -> argon.v1.SetShareRequest.LabelsEntry
+	1,  // 13: argon.v1.SetShareResponse.share:type_name -> argon.v1.ShareView
+	1,  // 14: argon.v1.CreateShareSnapshotResponse.share:type_name -> argon.v1.ShareView
+	2,  // 15: argon.v1.ShareService.CreateShare:input_type -> argon.v1.CreateShareRequest
+	4,  // 16: argon.v1.ShareService.ListShares:input_type -> argon.v1.ListSharesRequest
+	6,  // 17: argon.v1.ShareService.GetShare:input_type -> argon.v1.GetShareRequest
+	8,  // 18: argon.v1.ShareService.SetShare:input_type -> argon.v1.SetShareRequest
+	10, // 19: argon.v1.ShareService.RemoveShare:input_type -> argon.v1.RemoveShareRequest
+	12, // 20: argon.v1.ShareService.CreateShareSnapshot:input_type -> argon.v1.CreateShareSnapshotRequest
+	14, // 21: argon.v1.ShareService.RemoveShareSnapshot:input_type -> argon.v1.RemoveShareSnapshotRequest
+	16, // 22: argon.v1.ShareService.MountShare:input_type -> argon.v1.MountShareRequest
+	18, // 23: argon.v1.ShareService.UnmountShare:input_type -> argon.v1.UnmountShareRequest
+	3,  // 24: argon.v1.ShareService.CreateShare:output_type -> argon.v1.CreateShareResponse
+	5,  // 25: argon.v1.ShareService.ListShares:output_type -> argon.v1.ListSharesResponse
+	7,  // 26: argon.v1.ShareService.GetShare:output_type -> argon.v1.GetShareResponse
+	9,  // 27: argon.v1.ShareService.SetShare:output_type -> argon.v1.SetShareResponse
+	11, // 28: argon.v1.ShareService.RemoveShare:output_type -> argon.v1.RemoveShareResponse
+	13, // 29: argon.v1.ShareService.CreateShareSnapshot:output_type -> argon.v1.CreateShareSnapshotResponse
+	15, // 30: argon.v1.ShareService.RemoveShareSnapshot:output_type -> argon.v1.RemoveShareSnapshotResponse
+	17, // 31: argon.v1.ShareService.MountShare:output_type -> argon.v1.MountShareResponse
+	19, // 32: argon.v1.ShareService.UnmountShare:output_type -> argon.v1.UnmountShareResponse
+	24, // [24:33] is the sub-list for method output_type
+	15, // [15:24] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_share_service_proto_init() }
@@ -969,6 +1446,7 @@ func file_argon_v1_share_service_proto_init() {
 	if File_argon_v1_share_service_proto != nil {
 		return
 	}
+	file_argon_v1_app_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_machine_service_proto_init()
 	file_argon_v1_meta_proto_init()
@@ -981,7 +1459,7 @@ func file_argon_v1_share_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_share_service_proto_rawDesc), len(file_argon_v1_share_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2,6 +2,17 @@ package record
 
 import argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 
+// These are the capabilities for shares in Ceph stores.
+const (
+	CapCephFSClient  = argonv1.Capability_CAPABILITY_CEPHFS_CLIENT
+	CapCephFSGateway = argonv1.Capability_CAPABILITY_CEPHFS_GATEWAY
+)
+
+// ServerMount returns the server's mount that a container with this spec holds, or nil.
+func ServerMount(s *argonv1.MachineSpec) *argonv1.ServerMount {
+	return s.GetContainer().GetServerMount()
+}
+
 // IsFileServer reports whether a spec describes the file server of a share.
 func IsFileServer(s *argonv1.MachineSpec) bool { return s.GetContainer().GetExport() != nil }
 

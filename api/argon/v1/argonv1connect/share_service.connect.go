@@ -47,6 +47,17 @@ const (
 	// ShareServiceRemoveShareProcedure is the fully-qualified name of the ShareService's RemoveShare
 	// RPC.
 	ShareServiceRemoveShareProcedure = "/argon.v1.ShareService/RemoveShare"
+	// ShareServiceCreateShareSnapshotProcedure is the fully-qualified name of the ShareService's
+	// CreateShareSnapshot RPC.
+	ShareServiceCreateShareSnapshotProcedure = "/argon.v1.ShareService/CreateShareSnapshot"
+	// ShareServiceRemoveShareSnapshotProcedure is the fully-qualified name of the ShareService's
+	// RemoveShareSnapshot RPC.
+	ShareServiceRemoveShareSnapshotProcedure = "/argon.v1.ShareService/RemoveShareSnapshot"
+	// ShareServiceMountShareProcedure is the fully-qualified name of the ShareService's MountShare RPC.
+	ShareServiceMountShareProcedure = "/argon.v1.ShareService/MountShare"
+	// ShareServiceUnmountShareProcedure is the fully-qualified name of the ShareService's UnmountShare
+	// RPC.
+	ShareServiceUnmountShareProcedure = "/argon.v1.ShareService/UnmountShare"
 )
 
 // ShareServiceClient is a client for the argon.v1.ShareService service.
@@ -60,6 +71,15 @@ type ShareServiceClient interface {
 	// Removes a share with its data and snapshots. It fails with ERROR_REASON_IN_USE while a machine or
 	// an app lists the share in its spec.
 	RemoveShare(context.Context, *connect.Request[v1.RemoveShareRequest]) (*connect.Response[v1.RemoveShareResponse], error)
+	// Takes a snapshot of a share. It returns once the snapshot exists.
+	CreateShareSnapshot(context.Context, *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error)
+	// Removes a snapshot of a share.
+	RemoveShareSnapshot(context.Context, *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error)
+	// Mounts a share in a server's own file system until UnmountShare is called. It returns once the
+	// mount is recorded. Repeating a request has no effect.
+	MountShare(context.Context, *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error)
+	// Removes a server's mount of a share, even if files are open. It returns once the mount is gone.
+	UnmountShare(context.Context, *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error)
 }
 
 // NewShareServiceClient constructs a client for the argon.v1.ShareService service. By default, it
@@ -103,16 +123,44 @@ func NewShareServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(shareServiceMethods.ByName("RemoveShare")),
 			connect.WithClientOptions(opts...),
 		),
+		createShareSnapshot: connect.NewClient[v1.CreateShareSnapshotRequest, v1.CreateShareSnapshotResponse](
+			httpClient,
+			baseURL+ShareServiceCreateShareSnapshotProcedure,
+			connect.WithSchema(shareServiceMethods.ByName("CreateShareSnapshot")),
+			connect.WithClientOptions(opts...),
+		),
+		removeShareSnapshot: connect.NewClient[v1.RemoveShareSnapshotRequest, v1.RemoveShareSnapshotResponse](
+			httpClient,
+			baseURL+ShareServiceRemoveShareSnapshotProcedure,
+			connect.WithSchema(shareServiceMethods.ByName("RemoveShareSnapshot")),
+			connect.WithClientOptions(opts...),
+		),
+		mountShare: connect.NewClient[v1.MountShareRequest, v1.MountShareResponse](
+			httpClient,
+			baseURL+ShareServiceMountShareProcedure,
+			connect.WithSchema(shareServiceMethods.ByName("MountShare")),
+			connect.WithClientOptions(opts...),
+		),
+		unmountShare: connect.NewClient[v1.UnmountShareRequest, v1.UnmountShareResponse](
+			httpClient,
+			baseURL+ShareServiceUnmountShareProcedure,
+			connect.WithSchema(shareServiceMethods.ByName("UnmountShare")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // shareServiceClient implements ShareServiceClient.
 type shareServiceClient struct {
-	createShare *connect.Client[v1.CreateShareRequest, v1.CreateShareResponse]
-	listShares  *connect.Client[v1.ListSharesRequest, v1.ListSharesResponse]
-	getShare    *connect.Client[v1.GetShareRequest, v1.GetShareResponse]
-	setShare    *connect.Client[v1.SetShareRequest, v1.SetShareResponse]
-	removeShare *connect.Client[v1.RemoveShareRequest, v1.RemoveShareResponse]
+	createShare         *connect.Client[v1.CreateShareRequest, v1.CreateShareResponse]
+	listShares          *connect.Client[v1.ListSharesRequest, v1.ListSharesResponse]
+	getShare            *connect.Client[v1.GetShareRequest, v1.GetShareResponse]
+	setShare            *connect.Client[v1.SetShareRequest, v1.SetShareResponse]
+	removeShare         *connect.Client[v1.RemoveShareRequest, v1.RemoveShareResponse]
+	createShareSnapshot *connect.Client[v1.CreateShareSnapshotRequest, v1.CreateShareSnapshotResponse]
+	removeShareSnapshot *connect.Client[v1.RemoveShareSnapshotRequest, v1.RemoveShareSnapshotResponse]
+	mountShare          *connect.Client[v1.MountShareRequest, v1.MountShareResponse]
+	unmountShare        *connect.Client[v1.UnmountShareRequest, v1.UnmountShareResponse]
 }
 
 // CreateShare calls argon.v1.ShareService.CreateShare.
@@ -140,6 +188,26 @@ func (c *shareServiceClient) RemoveShare(ctx context.Context, req *connect.Reque
 	return c.removeShare.CallUnary(ctx, req)
 }
 
+// CreateShareSnapshot calls argon.v1.ShareService.CreateShareSnapshot.
+func (c *shareServiceClient) CreateShareSnapshot(ctx context.Context, req *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error) {
+	return c.createShareSnapshot.CallUnary(ctx, req)
+}
+
+// RemoveShareSnapshot calls argon.v1.ShareService.RemoveShareSnapshot.
+func (c *shareServiceClient) RemoveShareSnapshot(ctx context.Context, req *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error) {
+	return c.removeShareSnapshot.CallUnary(ctx, req)
+}
+
+// MountShare calls argon.v1.ShareService.MountShare.
+func (c *shareServiceClient) MountShare(ctx context.Context, req *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error) {
+	return c.mountShare.CallUnary(ctx, req)
+}
+
+// UnmountShare calls argon.v1.ShareService.UnmountShare.
+func (c *shareServiceClient) UnmountShare(ctx context.Context, req *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error) {
+	return c.unmountShare.CallUnary(ctx, req)
+}
+
 // ShareServiceHandler is an implementation of the argon.v1.ShareService service.
 type ShareServiceHandler interface {
 	// Creates a share. It returns once the share is recorded.
@@ -151,6 +219,15 @@ type ShareServiceHandler interface {
 	// Removes a share with its data and snapshots. It fails with ERROR_REASON_IN_USE while a machine or
 	// an app lists the share in its spec.
 	RemoveShare(context.Context, *connect.Request[v1.RemoveShareRequest]) (*connect.Response[v1.RemoveShareResponse], error)
+	// Takes a snapshot of a share. It returns once the snapshot exists.
+	CreateShareSnapshot(context.Context, *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error)
+	// Removes a snapshot of a share.
+	RemoveShareSnapshot(context.Context, *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error)
+	// Mounts a share in a server's own file system until UnmountShare is called. It returns once the
+	// mount is recorded. Repeating a request has no effect.
+	MountShare(context.Context, *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error)
+	// Removes a server's mount of a share, even if files are open. It returns once the mount is gone.
+	UnmountShare(context.Context, *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error)
 }
 
 // NewShareServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -190,6 +267,30 @@ func NewShareServiceHandler(svc ShareServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(shareServiceMethods.ByName("RemoveShare")),
 		connect.WithHandlerOptions(opts...),
 	)
+	shareServiceCreateShareSnapshotHandler := connect.NewUnaryHandler(
+		ShareServiceCreateShareSnapshotProcedure,
+		svc.CreateShareSnapshot,
+		connect.WithSchema(shareServiceMethods.ByName("CreateShareSnapshot")),
+		connect.WithHandlerOptions(opts...),
+	)
+	shareServiceRemoveShareSnapshotHandler := connect.NewUnaryHandler(
+		ShareServiceRemoveShareSnapshotProcedure,
+		svc.RemoveShareSnapshot,
+		connect.WithSchema(shareServiceMethods.ByName("RemoveShareSnapshot")),
+		connect.WithHandlerOptions(opts...),
+	)
+	shareServiceMountShareHandler := connect.NewUnaryHandler(
+		ShareServiceMountShareProcedure,
+		svc.MountShare,
+		connect.WithSchema(shareServiceMethods.ByName("MountShare")),
+		connect.WithHandlerOptions(opts...),
+	)
+	shareServiceUnmountShareHandler := connect.NewUnaryHandler(
+		ShareServiceUnmountShareProcedure,
+		svc.UnmountShare,
+		connect.WithSchema(shareServiceMethods.ByName("UnmountShare")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.ShareService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ShareServiceCreateShareProcedure:
@@ -202,6 +303,14 @@ func NewShareServiceHandler(svc ShareServiceHandler, opts ...connect.HandlerOpti
 			shareServiceSetShareHandler.ServeHTTP(w, r)
 		case ShareServiceRemoveShareProcedure:
 			shareServiceRemoveShareHandler.ServeHTTP(w, r)
+		case ShareServiceCreateShareSnapshotProcedure:
+			shareServiceCreateShareSnapshotHandler.ServeHTTP(w, r)
+		case ShareServiceRemoveShareSnapshotProcedure:
+			shareServiceRemoveShareSnapshotHandler.ServeHTTP(w, r)
+		case ShareServiceMountShareProcedure:
+			shareServiceMountShareHandler.ServeHTTP(w, r)
+		case ShareServiceUnmountShareProcedure:
+			shareServiceUnmountShareHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -229,4 +338,20 @@ func (UnimplementedShareServiceHandler) SetShare(context.Context, *connect.Reque
 
 func (UnimplementedShareServiceHandler) RemoveShare(context.Context, *connect.Request[v1.RemoveShareRequest]) (*connect.Response[v1.RemoveShareResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.RemoveShare is not implemented"))
+}
+
+func (UnimplementedShareServiceHandler) CreateShareSnapshot(context.Context, *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.CreateShareSnapshot is not implemented"))
+}
+
+func (UnimplementedShareServiceHandler) RemoveShareSnapshot(context.Context, *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.RemoveShareSnapshot is not implemented"))
+}
+
+func (UnimplementedShareServiceHandler) MountShare(context.Context, *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.MountShare is not implemented"))
+}
+
+func (UnimplementedShareServiceHandler) UnmountShare(context.Context, *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.UnmountShare is not implemented"))
 }
