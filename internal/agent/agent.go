@@ -7,6 +7,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/agent/image"
 	"github.com/argon-cluster/argon/internal/agent/machine"
+	"github.com/argon-cluster/argon/internal/agent/rbdimage"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/agent/replica"
 	"github.com/argon-cluster/argon/internal/agent/shutdown"
@@ -29,6 +30,7 @@ type Options struct {
 	Replicas replica.Storage
 	Space    replica.Space
 	Images   image.Storage
+	RBD      rbdimage.Maintainer
 	Ports    machine.Ports
 	Networks machine.Networks
 	Dirs     machine.Dirs
@@ -190,6 +192,7 @@ func (a *Agent) pass(ctx context.Context, st *catalog.State) time.Duration {
 	machines.Plan(volumes, images)
 	replicas.Plan(images)
 	images.Plan()
+	rbdimage.Plan(plan, a.ServerID, a.RBD)
 	next := plan.Execute(ctx)
 	machines.Watch(ctx)
 	volumes.Watch(ctx)

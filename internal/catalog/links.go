@@ -84,8 +84,17 @@ func volumeLinks(v *argonv1.Volume) []string {
 	if a := v.GetAttachment(); a != nil {
 		links = append(links, toServer(a.GetServerId()))
 	}
+	if id := v.GetMaintenanceServerId(); id != "" {
+		links = append(links, toServer(id))
+	}
+	if name := v.GetMove().GetStore(); name != "" {
+		links = append(links, toStore(name))
+	}
 	if name := v.GetStoreName(); name != "" {
 		links = append(links, toStore(name))
+	}
+	for _, i := range v.GetRbdImages() {
+		links = append(links, toStore(i.GetStore()))
 	}
 	if b := v.GetBase(); b.GetImageId() != "" {
 		links = append(links, toImage(b.GetImageId()))
@@ -375,6 +384,7 @@ func (st *State) AppsSharing(name string) iter.Seq[*argonv1.App] {
 func (st *State) MachinesPublished() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(published) }
 
 // VolumesOn yields the volumes that are attached to a server or have a replica on it, in any state.
+// It also yields the volumes whose RBD images the server maintains.
 func (st *State) VolumesOn(serverID string) iter.Seq[*argonv1.Volume] {
 	return st.Volumes.Linked(toServer(serverID))
 }

@@ -55,9 +55,11 @@ import (
 	"github.com/argon-cluster/argon/internal/share/fileserver"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/ceph/rbd"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/local"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/internal/volume/move"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -79,6 +81,7 @@ type memberParts struct {
 	disks     *storage.Disks
 	peers     *peer.Clients
 	mirror    *mirror.Store
+	rbd       *rbd.Store
 	ports     *network.Ports
 	networks  *agentnetwork.Reconciler
 	closed    *publish.Closed
@@ -163,10 +166,12 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	if err != nil {
 		return nil, errors.Join(err, m.replicas.Close())
 	}
-	stores := volume.NewRegistry(store, files)
+	m.rbd = s.newRBD(m, meeting)
+	stores := volume.NewRegistry(store, files, m.rbd)
+	movable := &move.Attacher{Stores: stores, Catalog: store.Catalog, View: store.View, Note: store.Note}
 	m.mirror = store
 	volumes := storage.NewVolumes(storage.Options{
-		Stores: stores, Barrier: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
+		Stores: movable, Barrier: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
 		ShuttingDown: func() bool { return ctx.Err() != nil }, Log: s.Log,
 	})
 	var containerDriver hypervisor.Hypervisor
@@ -183,6 +188,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
 		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served), func() []*argonv1.ShareUsage { return m.apps.ShareUsage() }),
 		Images:      imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
+		RBD:         m.rbd,
 		Ports:       m.guestPorts,
 		Networks:    m.networks,
 		Dirs:        s.paths.guestDirs(),
@@ -276,6 +282,7 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 			record.SetCapability(observed, record.CapNetworks, m.networks.Supported())
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
 			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.CheckSupported() == nil)
+			record.SetCapability(observed, record.CapRBDClient, rbd.Available())
 			record.SetCapability(observed, record.CapTPM, tpm.Available())
 			record.SetCapability(observed, record.CapNFSServer, fileserver.Available())
 			record.SetCapability(observed, record.CapNFSClient, hasNFSClient())
@@ -316,6 +323,14 @@ func (s *server) openLocal(m *memberParts) (*local.Store, error) {
 	})
 }
 
+func (s *server) newRBD(m *memberParts, barrier rbd.Barrier) *rbd.Store {
+	view := storage.View{View: m.view}
+	return &rbd.Store{
+		ServerID: m.serverID, Dir: s.paths.rbdSockets(), Catalog: storage.Records{Store: m.store}, View: view, Barrier: barrier,
+		Client: m.ceph.Client, Health: view.StoreStatus, ImagePath: m.images.Path, Log: s.Log,
+	}
+}
+
 // newDataPort constructs the data port, which routes connections from other servers to replicas and
 // guests.
 func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
@@ -352,7 +367,7 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
 		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, Secrets: m.secrets.Keys(),
-		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror},
+		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
 		Consoles:  backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		Guests:    backend.Guests{Agent: m.agent},
 		Instances: backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},

@@ -28,6 +28,7 @@ type paths struct {
 func LogDir(dir string) string { return filepath.Join(dir, "log") }
 
 func (p paths) adminSocket() string  { return filepath.Join(p.runDir, "admin.sock") }
+func (p paths) rbdSockets() string   { return filepath.Join(p.runDir, "rbd") }
 func (p paths) lastKnown() string    { return filepath.Join(p.runDir, "last-known.json") }
 func (p paths) cephClients() string  { return filepath.Join(p.runDir, "ceph-clients") }
 func (p paths) images() string       { return filepath.Join(p.dir, "images") }

@@ -326,6 +326,10 @@ func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica
 	return f.facts, f.err
 }
 
+func (f *fakeVolumes) OpenExternalSnapshot(context.Context, *argonv1.Volume, *argonv1.Snapshot, *argonv1.Snapshot) (ops.SnapshotView, error) {
+	return nil, errors.ErrUnsupported
+}
+
 func (f *fakeVolumes) OpenSnapshot(volumeID string, _, snapshotID uint32) (ops.SnapshotView, error) {
 	v, ok := f.snapshots[fmt.Sprint(volumeID, "/", snapshotID)]
 	if !ok {

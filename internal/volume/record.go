@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -37,4 +38,15 @@ func Deposed(v *argonv1.Volume, epoch uint64) error {
 		return nil
 	}
 	return fmt.Errorf("volume %s is in epoch %d, expected %d: %w", v.GetMeta().GetName(), v.GetEpoch(), epoch, ErrDeposed)
+}
+
+// ErrMoveChanged means that an attempt to move a volume was canceled or replaced by another.
+var ErrMoveChanged = errors.New("the move was canceled or restarted")
+
+// CheckMoveAttempt returns ErrMoveChanged unless the volume's record names the given attempt.
+func CheckMoveAttempt(v *argonv1.Volume, attempt uint64) error {
+	if v.GetMove().GetAttempt() != attempt {
+		return ErrMoveChanged
+	}
+	return nil
 }

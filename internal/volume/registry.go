@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,9 +11,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// NamedStore is a Store that can be registered.
+// NamedStore is an engine that can be registered. If it keeps replicas, it must also implement Store.
 type NamedStore interface {
-	Store
+	Attacher
 	// Name returns the value by which a volume's record selects the store.
 	Name() argonv1.VolumeStore
 }
@@ -20,28 +21,31 @@ type NamedStore interface {
 // Registry combines the stores of one server into a single Store. It routes each request to the
 // store that the volume's record names, or to the default store. It is immutable.
 type Registry struct {
-	stores map[argonv1.VolumeStore]Store
+	stores    map[argonv1.VolumeStore]Store
+	attachers map[argonv1.VolumeStore]Attacher
 }
 
 var _ Store = Registry{}
 
 // NewRegistry returns a registry of the given stores, which must have different names.
 func NewRegistry(stores ...NamedStore) Registry {
-	r := Registry{stores: map[argonv1.VolumeStore]Store{}}
+	r := Registry{stores: map[argonv1.VolumeStore]Store{}, attachers: map[argonv1.VolumeStore]Attacher{}}
 	for _, s := range stores {
-		r.stores[s.Name()] = s
+		r.attachers[s.Name()] = s
+		if store, ok := s.(Store); ok {
+			r.stores[s.Name()] = store
+		}
 	}
 	return r
 }
 
-func (r Registry) named(name argonv1.VolumeStore) (Store, error) {
-	if name == argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED {
-		name = driver.Default
+func named[T any](stores map[argonv1.VolumeStore]T, name argonv1.VolumeStore) (T, error) {
+	name = cmp.Or(name, driver.Default)
+	store, ok := stores[name]
+	if !ok {
+		return store, fmt.Errorf("volume store %s is not supported by this server's Argon version; upgrade it", name)
 	}
-	if store := r.stores[name]; store != nil {
-		return store, nil
-	}
-	return nil, fmt.Errorf("volume store %s is not supported by this server's Argon version; upgrade it", name)
+	return store, nil
 }
 
 // List implements Store.
@@ -55,7 +59,7 @@ func (r Registry) List() map[string][]uint32 {
 
 // Create implements Store.
 func (r Registry) Create(spec ReplicaSpec) (CreateResult, error) {
-	store, err := r.named(spec.Store)
+	store, err := named(r.stores, spec.Store)
 	if err != nil {
 		return CreateResult{}, err
 	}
@@ -87,7 +91,7 @@ func (r Registry) Used(volumeID string, replicaID uint32) (u Used, err error) {
 
 // Attach implements Store.
 func (r Registry) Attach(ctx context.Context, req AttachRequest) (Attachment, error) {
-	store, err := r.named(req.Store)
+	store, err := named(r.attachers, req.Store)
 	if err != nil {
 		return nil, err
 	}

@@ -28,6 +28,12 @@ type Store interface {
 	Remove(volumeID string, replicaID uint32) error
 	// Used returns a replica's disk usage.
 	Used(volumeID string, replicaID uint32) (Used, error)
+	Attacher
+}
+
+// Attacher is the part of a Store that serves volumes. An engine that keeps no replicas on the servers
+// implements only Attacher.
+type Attacher interface {
 	// Attach makes this server the volume's primary in the next epoch. It returns once the epoch is
 	// acquired; requests wait until the volume is serving. ctx bounds only the acquisition.
 	Attach(ctx context.Context, req AttachRequest) (Attachment, error)
@@ -107,6 +113,9 @@ type AttachRequest struct {
 	// GuestRuns is true if a guest that used this server's previous attachment of the volume is
 	// still running. That guest must see every acknowledged write, flushed or not.
 	GuestRuns bool
+	// MoveAttempt, if not zero, attaches the blank target of that attempt to move the volume. The caller
+	// must already be the primary in Epoch, and the epoch does not change.
+	MoveAttempt uint64
 }
 
 // Attachment is a volume for which this server is primary. Requests block while it cannot serve,

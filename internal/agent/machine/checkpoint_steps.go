@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file executes the checkpoint steps that checkpoint.go chooses.
@@ -259,7 +260,7 @@ func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint)
 				return false, nil
 			}
 		}
-		return true, nil
+		return driver.For(v).Created(st, v), nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("wait for memory volume: %w", err)
@@ -331,6 +332,9 @@ func (cp *checkpoints) requestSnapshots(ctx context.Context, c *argonv1.Checkpoi
 			}
 			if v.GetAttachment().GetMachineId() != m.GetMeta().GetId() || v.GetAttachment().GetServerId() != cp.ServerID {
 				return nil, fmt.Errorf("volume %s is not attached to the machine on this server", v.GetMeta().GetName())
+			}
+			if v.GetMove() != nil {
+				return nil, fmt.Errorf("volume %s is moving to another store", v.GetMeta().GetName())
 			}
 			next.Snapshots[id] = addSnapshot(v, c, len(record.AsStarted(m).GetSpec().GetVolumeIds())+1, cp.Now())
 			epochs[id] = v.GetEpoch()

@@ -159,6 +159,9 @@ func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
 	out <- gauge(volumeWaiting, waiting, name)
 	out <- gauge(volumeWanted, of.GetDesiredReplicas(), name)
 	out <- gauge(volumeInSync, len(record.InSyncSet(of)), name)
+	if movable, ok := attached.(interface{ Unwrap() volume.Attachment }); ok {
+		attached = movable.Unwrap()
+	}
 	copied, ok := attached.(counted)
 	if !ok {
 		return

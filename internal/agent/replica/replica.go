@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	device "github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
@@ -62,7 +63,7 @@ type observedReplica struct {
 // and is not stored on this server. Snapshots are never fetched. In the second, the volume is in
 // use and its base image is unavailable.
 func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica) (step replicaStep, behind bool) {
-	fresh, base := v.GetEpoch() == 0, v.GetBase()
+	fresh, base := record.Unwritten(v), record.ReplicaBase(v)
 	removing := record.BeingRemoved(r)
 	switch {
 	case removing && seen.bad:
@@ -166,9 +167,9 @@ func (p *Pass) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replic
 
 func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, behind bool) error {
 	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
-	req := device.ReplicaSpec{Store: v.GetStore(), VolumeID: volumeID, ReplicaID: replicaID, Disk: record.DiskOf(r), SizeBytes: v.GetSizeBytes(), Behind: behind}
+	req := device.ReplicaSpec{Store: driver.ReplicaEngine(v), VolumeID: volumeID, ReplicaID: replicaID, Disk: record.DiskOf(r), SizeBytes: v.GetSizeBytes(), Behind: behind}
 	if !behind {
-		req.Base = v.GetBase()
+		req.Base = record.ReplicaBase(v)
 	}
 	made, err := rc.storage.Create(req)
 	if err != nil {
@@ -202,7 +203,7 @@ func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req 
 		}
 		r.Incarnation, r.Based, r.EqualBefore, r.Since = made.Incarnation, req.Base != nil, 0, timestamppb.New(rc.Now())
 		switch {
-		case v.GetEpoch() == 0 && !req.Behind:
+		case record.Unwritten(v) && !req.Behind:
 			r.State, r.Reason = argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, ""
 		case made.EqualBefore > 0:
 			r.State, r.Reason = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, "new replica, waiting for an incremental resync"

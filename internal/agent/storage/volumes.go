@@ -19,7 +19,7 @@ import (
 
 // Volumes attaches volumes on this server and serves them on Unix sockets.
 type Volumes struct {
-	stores volume.Store
+	stores volume.Attacher
 	socket func(volumeID string) string
 	// barrier synchronizes the volumes of a machine that are snapshotted together.
 	barrier *mirror.Barrier
@@ -32,7 +32,7 @@ type Volumes struct {
 
 // Options configures Volumes.
 type Options struct {
-	Stores volume.Store
+	Stores volume.Attacher
 	// Barrier synchronizes the volumes of a group snapshot. The mirror store must use the same
 	// Barrier.
 	Barrier *mirror.Barrier
@@ -144,3 +144,8 @@ func (v View) Volume(id string) *argonv1.Volume { return v.State().Volumes.Get(i
 
 // ServerAlive implements mirror.View.
 func (v View) ServerAlive(id string) bool { return placement.Alive(v.State(), id) }
+
+// StoreStatus returns the status of the named store, or nil if there is no such store.
+func (v View) StoreStatus(name string) *argonv1.StoreStatus {
+	return catalog.Named(&v.State().Stores, name).GetStatus()
+}

@@ -263,7 +263,7 @@ func hasWork(st *catalog.State, v *argonv1.Volume) bool {
 	snapshotRequested := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool {
 		return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
 	})
-	return behind || snapshotRequested || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v)
+	return behind || snapshotRequested || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v) || v.GetMove() != nil
 }
 
 // inUse reports whether the volume is a disk of a machine that is assigned to a server.

@@ -89,7 +89,7 @@ func ReplicaServers(v *argonv1.Volume) []string {
 // data is resynced afterwards. The result is false for a volume that is being flattened, unless the
 // volume has never been attached.
 func CreatedFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
-	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && v.GetBase() != nil &&
+	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && ReplicaBase(v) != nil &&
 		(v.GetEpoch() == 0 || !v.GetBase().GetFlattening())
 }
 

@@ -115,7 +115,7 @@ func (c *createFlags) addCommon(sess *session.Session, cmd *cobra.Command) {
 	c.spec = defaultSpec()
 	c.spec.add(cmd)
 	flags := cmd.Flags()
-	flags.Uint32Var(&c.req.Replicas, "replicas", 2, "number of replicas of the boot disk: 1, 2 or 3")
+	flags.Uint32Var(&c.req.Replicas, "replicas", 0, "number of replicas of the boot disk in the mirror: 1, 2 or 3 (default 2)")
 	workload.AddPublish(cmd, &c.ports)
 	cliflag.AddStorage(cmd, &c.req.Storage)
 	addNetworks(sess, cmd, &c.networks)

@@ -6,7 +6,7 @@ import "github.com/argon-cluster/argon/internal/cli/command"
 // lists flags.
 var flagGroups = []command.FlagGroup{
 	{Title: "Import source", Flags: []string{"format", "ssh", "ssh-command", "sudo", "stop", "last"}},
-	{Title: "Image and disks", Flags: []string{"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "replicas", "class", "only-on"}},
+	{Title: "Image and disks", Flags: []string{"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "store", "replicas", "class", "only-on"}},
 	{Title: "CPU and memory", Flags: []string{"cpus", "max-cpus", "memory", "max-memory", "acceleration"}},
 	{Title: "Networking", Flags: []string{"network", "networks", "publish", "unpublish"}},
 	{Title: "Cloud-init", Flags: []string{"cloud-init", "user", "ssh-key", "password-hash", "user-data", "network-config", "share"}},

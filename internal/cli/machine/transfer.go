@@ -67,7 +67,7 @@ all writes stopped, and the machine then replaces the host.`,
 	f := cliflag.AddFormat(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: autodetected)")
-	flags.Uint32Var(&req.Replicas, "replicas", 2, "number of replicas of each disk: 1, 2 or 3")
+	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of each disk in the mirror: 1, 2 or 3 (default 2)")
 	spec.add(cmd)
 	workload.AddPublish(cmd, &ports)
 	addNetworks(sess, cmd, &networks)

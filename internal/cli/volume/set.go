@@ -39,7 +39,7 @@ from the volume.`,
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cliflag.AddStorage(cmd, &requested)
+	cliflag.AddConstraints(cmd, &requested)
 	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY` (repeatable)")
 	cliflag.AddProtectionChange(cmd)
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")

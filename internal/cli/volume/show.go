@@ -59,9 +59,11 @@ func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v 
 	for _, line := range v.GetActivity() {
 		fmt.Fprintln(sess.Out, "now: "+line)
 	}
-	fmt.Fprintln(sess.Out)
-	if err := output.WriteTable(sheet, v.GetVolume().GetReplicas(), replicaColumns(sess, v, byID)); err != nil {
-		return err
+	if replicas := v.GetVolume().GetReplicas(); len(replicas) > 0 {
+		fmt.Fprintln(sess.Out)
+		if err := output.WriteTable(sheet, replicas, replicaColumns(sess, v, byID)); err != nil {
+			return err
+		}
 	}
 	if len(v.GetVolume().GetSnapshots()) == 0 {
 		return nil
@@ -114,6 +116,9 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 	type view = *argonv1.VolumeView
 	return []output.Column[view]{
 		{Name: "store", Value: func(v view) output.Cell {
+			if i := record.RBDImage(v.GetVolume()); i != nil {
+				return output.Plain(fmt.Sprintf("%s (RBD image %s)", i.GetStore(), i.GetName()))
+			}
 			return output.Plain(driver.For(v.GetVolume()).Description().Summary)
 		}},
 		{Name: "class", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetStorage().GetClass()) }},
@@ -133,7 +138,12 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 		{Name: "used", Value: func(v view) output.Cell { return output.Plain(usedBytes(v)) }},
 		{Name: "base", Value: func(v view) output.Cell { return output.Plain(v.GetBase()) }},
 		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetClones(), ", ")) }},
-		{Name: "scrub", Value: func(v view) output.Cell { return scrubState(sess, v.GetVolume().GetScrub()) }},
+		{Name: "scrub", Value: func(v view) output.Cell {
+			if record.External(v.GetVolume()) {
+				return output.Plain("by Ceph: see `argon store show " + v.GetVolume().GetStoreName() + "`")
+			}
+			return scrubState(sess, v.GetVolume().GetScrub())
+		}},
 		{Name: "protected", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetVolume().GetMeta()) }},
 		{Name: "advice", Value: func(v view) output.Cell { return output.Plain(v.GetAdvice()) }},
 		{Name: "id", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetMeta().GetId()) }},

@@ -253,8 +253,9 @@ verified first, so a damaged file changes nothing.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&header.Format, "format", "", "input format: stream, raw, qcow2 or another image format (default: autodetected)")
-	cmd.Flags().Uint32Var(&header.Replicas, "replicas", 2, "number of replicas of a new volume: 1, 2 or 3")
+	cmd.Flags().Uint32Var(&header.Replicas, "replicas", 0, "number of replicas of a new volume in the mirror: 1, 2 or 3 (default 2)")
 	completion.Words(cmd, "format", append([]string{"stream"}, transfer.ImageFormats...)...)
+	cliflag.AddStorage(cmd, &header.Storage)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return cliflag.CheckReplicas(cmd, header.GetReplicas()) }
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		header.Name = args[0]

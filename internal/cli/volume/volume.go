@@ -20,7 +20,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	snapshotcmd "github.com/argon-cluster/argon/internal/cli/snapshot"
-	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // NewCommand returns the "argon volume" command.
@@ -32,7 +31,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon volume connect db`,
 		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess),
 		connectCommand(sess), promoteCommand(sess),
-		setCommand(sess), resizeCommand(sess), flattenCommand(sess), scrubCommand(sess),
+		setCommand(sess), resizeCommand(sess), moveCommand(sess), flattenCommand(sess), scrubCommand(sess),
 		exportCommand(sess), importCommand(sess), trustCommand(sess))
 }
 
@@ -52,18 +51,18 @@ and for applications that replicate their own data. It is lost with that server,
 has no snapshots, and ties the machine that uses it to the server.`,
 		Example: `  argon volume create db --size 20GiB
   argon volume create scratch --size 50GiB --store local --on s2
+  argon volume create archive --size 8TiB --store big
   argon volume create boot --image debian --replicas 3
   argon volume create test --snapshot db/monday`,
 		Args: command.Takes("NAME"),
 	}
-	var snapshot, store string
+	var snapshot string
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().Var(&size, "size", "volume size, such as 20GiB; a plain number means GiB (default: the size of the image or snapshot)")
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 2, "number of replicas: 1, 2 or 3")
+	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "number of replicas in the mirror: 1, 2 or 3 (default 2)")
 	cmd.Flags().StringVar(&req.Image, "image", "", "create the volume as a clone of this image")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "create the volume as a clone of this snapshot, given as `VOLUME/NAME`")
 	cmd.Flags().BoolVar(&req.Trust, "trust", false, "allow containers to mount the file system of the image or snapshot; see argon volume trust")
-	cmd.Flags().StringVar(&store, "store", "mirror", "storage backend: mirror (replicated across servers) or local (on one server)")
 	cmd.Flags().StringVar(&req.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
 	cliflag.AddStorage(cmd, &req.Storage)
 	cliflag.AddProtection(cmd, &req.DeletionProtection)
@@ -79,13 +78,6 @@ has no snapshots, and ties the machine that uses it to the server.`,
 			if req.SnapshotVolume, req.Snapshot, ok = snapshotcmd.SplitPath(snapshot); !ok {
 				return command.Usagef(cmd, "--snapshot %q is not VOLUME/NAME", snapshot)
 			}
-		}
-		var known bool
-		if req.Store, known = record.ParseEnum[argonv1.VolumeStore](store); !known || store == "" {
-			return command.Usagef(cmd, "invalid --store %q (want mirror or local)", store)
-		}
-		if !driver.ForStore(req.GetStore()).Replication && !cmd.Flags().Changed("replicas") {
-			req.Replicas = 1
 		}
 		return cmp.Or(command.Exclusive(cmd, "image", "snapshot"), cliflag.CheckReplicas(cmd, req.GetReplicas()))
 	}
@@ -135,6 +127,9 @@ func Columns(sess *session.Session) []output.Column[*argonv1.VolumeView] {
 		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetVolume().GetSizeBytes())) }},
 		{Name: "health", Value: volumeHealth},
 		{Name: "in-sync", Value: func(v view) output.Cell {
+			if record.External(v.GetVolume()) {
+				return output.Plain("ceph:" + v.GetVolume().GetStoreName())
+			}
 			return output.Plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetVolume())), v.GetVolume().GetDesiredReplicas()))
 		}},
 		{Name: "attached", Value: func(v view) output.Cell {

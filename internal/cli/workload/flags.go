@@ -59,7 +59,14 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 			case "ext4", "xfs":
 				v.FileSystem = key
 			case "class":
-				v.Storage = &argonv1.Storage{Class: value, ServerLabels: v.GetStorage().GetServerLabels()}
+				v.Storage = cmp.Or(v.GetStorage(), &argonv1.Storage{})
+				v.Storage.Class = value
+			case "store":
+				if value == "" {
+					return nil, fmt.Errorf("--volume %q: want store=NAME", spec)
+				}
+				v.Storage = cmp.Or(v.GetStorage(), &argonv1.Storage{})
+				v.Storage.Store = value
 			case "only-on":
 				label, is, _ := strings.Cut(value, "=")
 				if label == "" || is == "" {
@@ -80,7 +87,7 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 				}
 				v.Replicas = uint32(n)
 			default:
-				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, replicas=, class=, only-on=, local, ext4 or xfs)", spec, part)
+				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, only-on=, local, ext4 or xfs)", spec, part)
 			}
 		}
 		list = append(list, v)

@@ -84,7 +84,7 @@ func (c checker) attach(was, is, next *argonv1.Volume) error {
 	old, machineID := was.GetAttachment(), is.GetAttachment().GetMachineId()
 	m := c.st.Machines.Get(machineID)
 	forMachine := c.runs(m) && slices.Contains(m.GetSpec().GetVolumeIds(), was.GetMeta().GetId())
-	if was.GetRemoving() || !forMachine && (machineID != "" || !c.mayAttachWithoutMachine(was)) {
+	if was.GetRemoving() || record.External(was) || !forMachine && (machineID != "" || !c.mayAttachWithoutMachine(was)) {
 		return denied("attach a volume that is not assigned to this server")
 	}
 	inUse := old != nil && old.GetServerId() != c.caller && c.st.Leases.Has(old.GetServerId())
@@ -172,7 +172,7 @@ func (c checker) ownReplicas(was, is, next *argonv1.Volume) {
 		}
 		r.Reason, r.Based = to.Reason, r.Based && to.Based
 		switch from := r.GetState(); {
-		case from == creating && (to.State == creating || to.State == outOfSync || to.State == inSync && was.GetEpoch() == 0):
+		case from == creating && (to.State == creating || to.State == outOfSync || to.State == inSync && record.Unwritten(was)):
 			r.State, r.Since, r.Disk, r.Incarnation, r.EqualBefore = to.State, to.Since, to.Disk, to.Incarnation, to.EqualBefore
 			r.Based = to.Based && was.GetBase() != nil
 		case from == inSync && to.State == outOfSync && was.GetAttachment() == nil && len(record.InSyncSet(next)) > 1:

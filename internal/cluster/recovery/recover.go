@@ -390,7 +390,7 @@ func (r *Recovery) volumesWithoutLocalReplica() []string {
 		has := slices.ContainsFunc(v.GetReplicas(), func(one *argonv1.Replica) bool {
 			return one.GetServerId() == r.id.ServerID && record.InSync(one)
 		})
-		if !has {
+		if !has && !record.External(v) {
 			names = append(names, v.GetMeta().GetName())
 		}
 	}

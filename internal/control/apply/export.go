@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -116,6 +117,9 @@ func (p *State) exportVolume(request proto.Message) {
 	out := request.(*argonv1.CreateVolumeRequest)
 	v := p.volumes[out.GetName()]
 	out.Image = p.imageName(v)
+	if record.External(v) {
+		out.Store = argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED // The store's name implies it.
+	}
 	if driver.Of(v).Local {
 		out.On = p.names[resource(catalog.KindServer, driver.Home(v))]
 	}
@@ -141,7 +145,7 @@ func (p *State) exportMachine(request proto.Message) {
 		return mounted || p.partOfMachine(v)
 	})
 	if disk != nil {
-		out.Image, out.DiskBytes, out.Replicas, out.Storage = image, disk.GetSizeBytes(), disk.GetDesiredReplicas(), disk.GetStorage()
+		out.Image, out.DiskBytes, out.Replicas, out.Storage = image, disk.GetSizeBytes(), driver.ReplicasOf(disk), driver.StorageOf(disk)
 		if spec.GetContainer() != nil {
 			spec.Container.ImageId = image
 		}

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -89,5 +87,5 @@ func (p *State) otherImage(v *argonv1.Volume, image string) bool {
 // otherStorage reports whether the requested storage constraints (want) differ from those of volume
 // v.
 func otherStorage(v *argonv1.Volume, want *argonv1.Storage) bool {
-	return proto.Size(want) > 0 && !proto.Equal(want, v.GetStorage())
+	return !driver.Satisfies(v, want)
 }

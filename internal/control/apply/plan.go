@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Step creates or updates one resource.
@@ -76,7 +78,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 		case *argonv1.CreateMachineRequest:
 			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
 		case *argonv1.CreateVolumeRequest:
-			have.Replicas = p.replicasOf(d.Name, d.Request.(*argonv1.CreateVolumeRequest).GetReplicas())
+			p.alignVolume(have, d.Request.(*argonv1.CreateVolumeRequest))
 		case *argonv1.CreateAppRequest:
 			s.volumesBefore = proto.CloneOf(have.GetSpec()).GetVolumes()
 		}
@@ -150,4 +152,23 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 		}
 	}
 	return err
+}
+
+// alignVolume prepares an existing volume for the comparison with a document. A volume that is moving
+// counts as being in its target store. A document that names no store leaves the store and any move alone.
+func (p *State) alignVolume(have, want *argonv1.CreateVolumeRequest) {
+	v, store := p.volumes[have.GetName()], want.GetStorage().GetStore()
+	have.Replicas, have.Storage = p.replicasOf(have.GetName(), want.GetReplicas()), driver.Constraints(have.GetStorage())
+	if v.GetMove() != nil {
+		have.Replicas = v.GetDesiredReplicas()
+	}
+	if store == "" {
+		return
+	}
+	have.Storage = cmp.Or(have.GetStorage(), &argonv1.Storage{})
+	have.Storage.Store = cmp.Or(v.GetMove().GetStore(), driver.StoreName(v))
+	var recordName string
+	if have.Store, recordName = driver.Engine(store); recordName != "" {
+		have.Replicas = 0
+	}
 }

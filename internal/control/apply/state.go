@@ -117,8 +117,8 @@ func (p *State) readVolumes(ctx context.Context, c Service) error {
 	for _, view := range list.GetVolumes() {
 		v := view.GetVolume()
 		p.add(catalog.KindVolume, v.GetMeta(), &argonv1.CreateVolumeRequest{
-			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: v.GetDesiredReplicas(),
-			Store: cmp.Or(v.GetStore(), driver.Default), Storage: v.GetStorage(),
+			Name: v.GetMeta().GetName(), SizeBytes: v.GetSizeBytes(), Replicas: driver.ReplicasOf(v),
+			Store: cmp.Or(v.GetStore(), driver.Default), Storage: driver.StorageOf(v),
 			DeletionProtection: v.GetMeta().GetDeletionProtection(),
 			Labels:             v.GetMeta().GetLabels(),
 		})

@@ -96,9 +96,9 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 // volumeFor builds the record of a volume for an app instance. An instance must run where its local
 // volumes are, so the local volumes of different instances are spread across servers.
 func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.Slot) (*argonv1.Volume, error) {
-	v := apps.NewVolume(want, place.Number)
+	v := apps.NewVolume(p.st, want, place.Number)
 	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
-	if g.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
+	if g.GetSpec().GetTemplate().GetContainer().GetBus() && !record.External(v) { // The bus volume holds the messages of all apps.
 		storage := &argonv1.Storage{ServerLabels: map[string]string{record.RoleLabel: record.VoteRole}}
 		proto.Merge(storage, v.GetStorage())
 		v.Storage = storage

@@ -103,6 +103,10 @@ func (p *Planner) growVolumes(g *argonv1.App, m *argonv1.Machine) {
 		if v == nil || !uses(m, v) || v.GetRemoving() || max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) >= size {
 			continue
 		}
+		if v.GetMove() != nil {
+			p.wait()
+			continue
+		}
 		next := proto.CloneOf(v)
 		next.DesiredSizeBytes = size
 		p.ledger.PutVolume(next)

@@ -135,6 +135,9 @@ type Volumes interface {
 	Inspect(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) (ReplicaState, error)
 	// OpenSnapshot opens a snapshot in a replica on this server.
 	OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (SnapshotView, error)
+	// OpenExternalSnapshot opens a snapshot in a Ceph store until ctx is done. The view reports the
+	// changes since base, or all data if base is nil.
+	OpenExternalSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, base *argonv1.Snapshot) (SnapshotView, error)
 }
 
 // SnapshotView provides access to a snapshot as one replica stores it. If the snapshot is removed,

@@ -38,6 +38,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		}
 		add(none, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == home })
 	}
+	if slices.ContainsFunc(d.Volumes, func(id string) bool { return driver.NeedsClient(st.Volumes.Get(id)) }) {
+		add(errors.New("no available server can attach a volume in Ceph: this requires "+driver.ClientRequirement), driver.HasClient)
+	}
 	if d.Trusted {
 		add(errors.New("a message bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) })
 	}

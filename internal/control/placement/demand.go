@@ -303,8 +303,13 @@ func lacks(s *argonv1.Server, bridges []string) (n int) {
 }
 
 // CheckVolumeAccess returns a one-line error if a server cannot access all of the given volumes
-// because one is local to another server.
+// because one is local to another server or needs a Ceph client.
 func CheckVolumeAccess(st *catalog.State, volumeIDs []string, serverID string) error {
+	for _, id := range volumeIDs {
+		if err := driver.CheckClient(st, st.Volumes.Get(id), serverID); err != nil {
+			return err
+		}
+	}
 	v, err := pinningVolume(st, volumeIDs)
 	if err != nil || v == nil || driver.Home(v) == serverID {
 		return err

@@ -63,7 +63,7 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 		d.provisioned[name] += v.GetSizeBytes()
 		d.incoming[name] += CopyBytes(d.st, v)
 	}()
-	if !driver.Of(v).DataDisks {
+	if !driver.ForStore(driver.ReplicaEngine(v)).DataDisks {
 		return record.MainDisk
 	}
 	least := math.Inf(1)

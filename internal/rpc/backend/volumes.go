@@ -12,6 +12,7 @@ import (
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/volume/ceph/rbd"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -21,6 +22,7 @@ import (
 type Volumes struct {
 	Agent  *agent.Agent
 	Mirror *mirror.Store
+	RBD    *rbd.Store
 }
 
 const inspectTimeout = 5 * time.Second
@@ -81,6 +83,15 @@ func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (op
 		return nil, err
 	}
 	return snapshotView{view}, nil
+}
+
+// OpenExternalSnapshot implements ops.Volumes.
+func (v Volumes) OpenExternalSnapshot(ctx context.Context, vol *argonv1.Volume, snapshot, base *argonv1.Snapshot) (ops.SnapshotView, error) {
+	view, err := v.RBD.OpenSnapshot(ctx, vol, snapshot, base)
+	if err != nil {
+		return nil, err // Avoid returning a nil pointer in a non-nil interface.
+	}
+	return view, nil
 }
 
 // snapshotView adapts a layer.View to stream.Snapshot.

@@ -105,7 +105,7 @@ type Scheduler interface {
 
 // Description holds the texts that describe a store to users.
 type Description struct {
-	// Name is the value of the --store flag.
+	// Name is the engine's name. For a built-in store, it is also the value of the --store flag.
 	Name string
 	// Summary is the one-line description in a volume's details.
 	Summary string
@@ -154,6 +154,8 @@ func Lookup(store argonv1.VolumeStore) (Driver, bool) {
 		return replicaStore{}, true
 	case argonv1.VolumeStore_VOLUME_STORE_LOCAL:
 		return replicaStore{local: true}, true
+	case argonv1.VolumeStore_VOLUME_STORE_CEPH:
+		return cephStore{}, true
 	}
 	return nil, false
 }

@@ -90,8 +90,11 @@ func (replicaStore) AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID
 }
 
 // MaintenanceServer implements Driver. It chooses the live server with the lowest-numbered in-sync
-// replica.
+// replica, unless a move needs a server with a Ceph client.
 func (replicaStore) MaintenanceServer(st *catalog.State, v *argonv1.Volume) string {
+	if v.GetMove() != nil {
+		return v.GetMaintenanceServerId()
+	}
 	var best *argonv1.Replica
 	for _, r := range v.GetReplicas() {
 		if record.InSync(r) && alive(st, r.GetServerId()) && (best == nil || r.GetId() < best.GetId()) {

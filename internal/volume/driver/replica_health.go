@@ -140,7 +140,7 @@ func (s replicaStore) Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.
 			w = append(w, record.Hintf("volume %s has one replica: it is lost with server %s if that server fails", v.GetMeta().GetName(), serverName(st, onlyServer(v))))
 		}
 	}
-	return append(w, placeWarnings(st, v)...)
+	return slices.Concat(w, placeWarnings(st, v), imageWarnings(v))
 }
 
 // CreationWarnings implements Driver. It lists the replicas that have not been created.

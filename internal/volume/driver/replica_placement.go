@@ -32,7 +32,8 @@ func (replicaStore) Settled(p Pass, v *argonv1.Volume) bool {
 	leaves := func(r *argonv1.Replica) bool {
 		return record.BeingRemoved(r) || r.GetRetiring() || p.needsReplacement(v, r)
 	}
-	return len(v.GetReplicas()) == int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v)
+	return len(v.GetReplicas()) == int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), leaves) && !baseUnused(v) &&
+		v.GetMove() == nil && len(v.GetRbdImages()) == 0 && v.GetMaintenanceServerId() == ""
 }
 
 // PlanPlacement implements Driver. It keeps a volume at its desired number of replicas.
@@ -41,16 +42,26 @@ func (replicaStore) PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event {
 	p.cancelReplicaMove(v)
 	events := p.replace(v)
 	p.dropSurplus(v)
+	p.planMove(v)
+	p.planImages(v)
 	return events
 }
 
-// PlanRemoval implements Driver. It marks all replicas for removal.
-func (replicaStore) PlanRemoval(p Pass, v *argonv1.Volume) (done bool) {
+// PlanRemoval implements Driver.
+func (replicaStore) PlanRemoval(p Pass, v *argonv1.Volume) (done bool) { return p.planRemoval(v) }
+
+// planRemoval marks all replicas and RBD images for removal. A volume that is moving has both.
+func (p Pass) planRemoval(v *argonv1.Volume) (done bool) {
 	v.Replicas = slices.DeleteFunc(v.Replicas, func(r *argonv1.Replica) bool { return p.State.Servers.Get(r.GetServerId()) == nil })
 	for _, r := range v.GetReplicas() {
 		p.setReplica(r, removing, "the volume is being removed")
 	}
-	return len(v.GetReplicas()) == 0
+	for _, i := range v.GetRbdImages() {
+		discardImage(i)
+	}
+	v.Move = nil
+	p.planImages(v)
+	return len(v.GetReplicas())+len(v.GetRbdImages()) == 0
 }
 
 // needsReplacement reports whether a replica must be replaced. A server can have two replicas of

@@ -30,16 +30,24 @@ func (p Pass) planSnapshots(v *argonv1.Volume) []*argonv1.Event {
 		s.ReplicaIds = slices.DeleteFunc(s.ReplicaIds, func(id uint32) bool {
 			return !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetId() == id })
 		})
-		switch {
-		case len(s.GetReplicaIds()) == 0:
+		lost := len(s.GetReplicaIds()) == 0
+		if lost {
 			events = append(events, p.loseSnapshot(v, s))
-			return true
-		case s.GetRemoving() && len(lineage.Clones(p.State, v.GetMeta().GetId(), s.GetId())) == 0:
+		}
+		return lost
+	})
+	return append(events, p.dropRemovedSnapshots(v)...)
+}
+
+// dropRemovedSnapshots drops the snapshots that are marked for removal and have no clones.
+func (p Pass) dropRemovedSnapshots(v *argonv1.Volume) (events []*argonv1.Event) {
+	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
+		unused := record.Taken(s) && s.GetRemoving() && len(lineage.Clones(p.State, v.GetMeta().GetId(), s.GetId())) == 0
+		if unused {
 			events = append(events, record.VolumeEvent(v, argonv1.Severity_SEVERITY_INFO, "snapshot-removed",
 				fmt.Sprintf("snapshot %s removed: no volume depends on it", s.GetName())))
-			return true
 		}
-		return false
+		return unused
 	})
 	return events
 }

@@ -31,12 +31,12 @@ func (s replicaStore) Capabilities() Capabilities {
 func (s replicaStore) Description() Description {
 	if s.local {
 		return Description{
-			Name:    "local",
+			Name:    LocalName,
 			Summary: "local: no snapshots; the volume and its workload are tied to one server and are lost with it",
 			Limits:  "supports neither replication nor snapshots",
 		}
 	}
-	return Description{Name: "mirror", Summary: "mirror"}
+	return Description{Name: MirrorName, Summary: "mirror"}
 }
 
 // alive reports whether a server holds its lease.

@@ -47,8 +47,8 @@ func (a *attachment) execute(r *volume.Request) error {
 	case <-a.ctx.Done():
 		return volume.ErrClosed
 	}
-	if size := a.Size(); r.Off < 0 || r.Len < 0 || (r.Off|r.Len)%volume.SectorSize != 0 || r.Off > size-r.Len {
-		return fmt.Errorf("%s of %d bytes at %d in a volume of %d bytes: %w", r.Op, r.Len, r.Off, size, volume.ErrRange)
+	if err := r.CheckRange(a.Size()); err != nil {
+		return err
 	}
 	switch {
 	case r.Op == volume.OpRead:

@@ -75,10 +75,12 @@ type Options struct {
 	Primary  volume.Primary
 	// Epoch is the epoch that the volume's record had when the caller decided to attach the volume.
 	// Attach fails with volume.ErrDeposed if another server attached the volume first.
-	Epoch   uint64
-	Catalog Catalog
-	View    View
-	Dialer  Dialer
+	Epoch uint64
+	// MoveAttempt is described at volume.AttachRequest.
+	MoveAttempt uint64
+	Catalog     Catalog
+	View        View
+	Dialer      Dialer
 	// Promise asks a replica for a promise. If it is nil, Attachment.Promise fails.
 	Promise PromiseFunc
 	Config  Config
@@ -155,6 +157,10 @@ func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 	v, err := opts.Catalog.UpdateVolume(ctx, opts.VolumeID, func(v *argonv1.Volume) (err error) {
 		if err := volume.Deposed(v, opts.Epoch); err != nil {
 			return err
+		}
+		if opts.MoveAttempt != 0 {
+			clean = true
+			return takeMoveTarget(v, opts.MoveAttempt)
 		}
 		clean, err = Take(v, opts.Primary, time.Now())
 		return err

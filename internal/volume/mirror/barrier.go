@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // Barrier implements Group: it makes the attachments on one server wait for each other during a
@@ -94,6 +96,16 @@ func (m *Barrier) JoinSnapshot(ctx context.Context, group string, volumes int, s
 		return err
 	}
 	return m.Meet(ctx, group+"/"+barrierPaused, volumes+1)
+}
+
+// PauseTogether lets a volume of another store take part in a group snapshot. It calls pause once all
+// volumes of the snapshot's group are ready, and returns once all of them are paused.
+func (m *Barrier) PauseTogether(ctx context.Context, s *argonv1.Snapshot, pause func()) error {
+	if err := m.Meet(ctx, s.GetGroup()+"/"+barrierReady, int(s.GetGroupSize())); err != nil {
+		return err
+	}
+	pause()
+	return m.Meet(ctx, s.GetGroup()+"/"+barrierPaused, int(s.GetGroupSize()))
 }
 
 // awaitAll waits until the given number of volumes have arrived, without joining the barrier.

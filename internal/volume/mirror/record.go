@@ -59,6 +59,9 @@ const FirstGeneration = 1
 // previous attachment ended cleanly. Only the caller learns this, because Take clears the record's
 // clean flag (rule I4, first half).
 func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, err error) {
+	if record.External(v) {
+		return false, fmt.Errorf("volume %s has moved to store %s", v.GetMeta().GetName(), v.GetStoreName())
+	}
 	if len(inSyncMembers(v)) == 0 && !v.GetRemoving() {
 		return false, fmt.Errorf("volume %s has no in-sync replica yet: wait for one to be created, or promote a stale replica", v.GetMeta().GetName())
 	}
@@ -72,6 +75,14 @@ func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, er
 	return wasClean, nil
 }
 
+// takeMoveTarget starts a generation for the blank replicas that a volume is moving to. They have never
+// been sealed, so they can share the epoch of the source's attachment.
+func takeMoveTarget(v *argonv1.Volume, attempt uint64) error {
+	v.Generation++
+	v.EqualBefore = v.Generation
+	return volume.CheckMoveAttempt(v, attempt)
+}
+
 // Apply applies a proposal to the record. It returns volume.ErrDeposed if the record is in another
 // epoch, which means that the volume has a newer primary (rules I3 and I4).
 //
@@ -82,6 +93,10 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 	}
 	if v.GetEpoch() != p.Epoch || v.GetAttachment() == nil {
 		return fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w", v.GetMeta().GetName(), v.GetEpoch(), p.Epoch, volume.ErrDeposed)
+	}
+	if record.External(v) && !anyRemains(v, p.InSync) {
+		// A move keeps the epoch, so the epoch does not reject the attachment of a discarded copy.
+		return fmt.Errorf("the replicas of volume %s were discarded by a move: %w", v.GetMeta().GetName(), volume.ErrDeposed)
 	}
 	changed := false
 	for _, r := range v.GetReplicas() {
@@ -110,6 +125,13 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 		v.Clean = p.Clean
 	}
 	return nil
+}
+
+// anyRemains reports whether one of the members is a replica of v that is not being deleted.
+func anyRemains(v *argonv1.Volume, members []Member) bool {
+	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		return !record.BeingRemoved(r) && slices.ContainsFunc(members, func(m Member) bool { return m.ID == r.GetId() })
+	})
 }
 
 // fact is one event in the resync of an out-of-sync replica.

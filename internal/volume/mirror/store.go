@@ -156,17 +156,18 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 		group = s.Group
 	}
 	a, err := Attach(ctx, Options{
-		VolumeID:  req.VolumeID,
-		Primary:   volume.Primary{ServerID: s.ServerID, MachineID: req.MachineID},
-		Epoch:     req.Epoch,
-		Catalog:   s.Catalog,
-		View:      s.View,
-		Dialer:    s,
-		Promise:   s.promise,
-		Config:    config,
-		RollEvery: s.rollEvery,
-		Group:     group,
-		Log:       s.Log,
+		VolumeID:    req.VolumeID,
+		Primary:     volume.Primary{ServerID: s.ServerID, MachineID: req.MachineID},
+		Epoch:       req.Epoch,
+		MoveAttempt: req.MoveAttempt,
+		Catalog:     s.Catalog,
+		View:        s.View,
+		Dialer:      s,
+		Promise:     s.promise,
+		Config:      config,
+		RollEvery:   s.rollEvery,
+		Group:       group,
+		Log:         s.Log,
 		Note: func(n volume.Note) {
 			if s.Note != nil {
 				s.Note(req.VolumeID, n)

@@ -1,6 +1,7 @@
 package apiview
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
@@ -40,6 +42,11 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 	if to := v.GetRollbackTo(); to != 0 {
 		addLine("rolling back to snapshot %s: %s", record.Snapshot(v, to).GetName(),
 			progress(status.GetRollbackDoneBytes(), status.GetRollbackTotalBytes(), nil, nil))
+	}
+	if m := v.GetMove(); m.GetAttempt() != 0 {
+		addLine("moving to store %s: %s", m.GetStore(), progress(status.GetMovedBytes(), v.GetSizeBytes(), nil, nil))
+	} else if m != nil {
+		addLine("moving to store %s: %s", m.GetStore(), cmp.Or(driver.ImageProblem(v), m.GetProblem(), "preparing the target"))
 	}
 	if record.Growing(v) {
 		addLine("growing to %s", humanize.IBytes(v.GetDesiredSizeBytes()))
@@ -105,6 +112,9 @@ func snapshotSize(v *argonv1.Volume, name string) uint64 {
 func flattening(st *catalog.State, v *argonv1.Volume) []string {
 	if !v.GetBase().GetFlattening() {
 		return nil
+	}
+	if record.External(v) {
+		return []string{"flattening: " + cmp.Or(driver.ImageProblem(v), "Ceph is copying data from "+baseName(st, v.GetBase()))}
 	}
 	var lines []string
 	for _, r := range v.GetReplicas() {

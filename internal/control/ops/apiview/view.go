@@ -219,7 +219,8 @@ func Warnings(st *catalog.State) []*argonv1.Hint {
 	}
 	for _, v := range ops.SortedRecords(&st.Volumes) {
 		store := driver.For(v)
-		if health, advice := store.Health(st, v); health == degraded || health == unavailable {
+		// The volumes in a Ceph store share its health, for which one warning is enough.
+		if health, advice := store.Health(st, v); (health == degraded || health == unavailable) && !record.External(v) {
 			w = append(w, record.PrefixHint(fmt.Sprintf("volume %s is %s: ", v.GetMeta().GetName(), record.FormatEnum(health)), advice))
 		}
 		w = append(w, store.Warnings(st, v)...)

@@ -194,7 +194,7 @@ func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
 			if user != nil && user.GetInstanceOf().GetAppId() != g.GetMeta().GetId() {
 				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, old.GetMeta().GetName(), volumeops.DescribeOwner(user))
 			}
-		} else if err := volumeops.SetStorage(st, apps.NewVolume(v, 1), v.GetStorage()); err != nil {
+		} else if err := volumeops.CheckAppVolume(st, v); err != nil {
 			return err
 		}
 	}

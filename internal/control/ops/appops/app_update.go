@@ -66,8 +66,8 @@ func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.
 		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and cannot be converted between local and replicated: use a new volume", is)
 	case fileSystem != "" && fileSystem != cmp.Or(old.GetFileSystem(), "ext4"):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)
-	case proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !proto.Equal(want.GetStorage(), v.GetStorage()):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s already exists, and an app update cannot change its storage: change its class or server labels on the volume first", is).
+	case proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !driver.Satisfies(v, want.GetStorage()):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s already exists, and an app update cannot change its storage: change its store, class or server labels on the volume first", is).
 			Suggest(ops.Remedy(ops.ActionUpdate, "volume", ""))
 	case size == 0 || size == old.GetSizeBytes():
 		return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file handles a machine's volumes other than disks. A CD or floppy is created from an image
@@ -35,7 +36,7 @@ func addStateVolumes(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argon
 		}
 		// This firmware or TPM state volume holds the encryption keys for the machine's first disk,
 		// so it gets the same replica count and storage constraints as that disk.
-		want := volumeops.CreateOptions{Name: mediumName(st, m, record.FormatEnum(medium)), Size: ops.MiB, Replicas: first.GetDesiredReplicas(), Storage: first.GetStorage(), Medium: medium}
+		want := volumeops.CreateOptions{Name: mediumName(st, m, record.FormatEnum(medium)), Size: ops.MiB, Replicas: driver.ReplicasOf(first), Storage: driver.StorageOf(first), Medium: medium}
 		if err := addMedium(p, st, txn, m, want); err != nil {
 			return err
 		}

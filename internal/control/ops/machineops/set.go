@@ -241,6 +241,11 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 			return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
 				ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, at), volume, ops.ServerName(st, home))
 		}
+		if at := m.GetAssignment().GetServerId(); at != "" {
+			if err := driver.CheckClient(st, v, at); err != nil {
+				return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "machine", Name: name}, err)
+			}
+		}
 		v = proto.CloneOf(v)
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
 		txn.Put(v) // conflicts with a concurrent claim or removal

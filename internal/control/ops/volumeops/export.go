@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
@@ -98,6 +99,15 @@ func planExport(ctx context.Context, p *ops.Parts, m *argonv1.ExportVolumeReques
 			return exportPlan{}, ops.Invalidf("volume %s: snapshot %s was not taken before snapshot %s", m.GetVolume(), m.GetSince(), s.GetName())
 		}
 	}
+	if record.External(v) {
+		if what.servers = []string{v.GetMaintenanceServerId()}; driver.HasClient(st.Servers.Get(p.ServerID)) {
+			what.servers[0] = p.ServerID
+		}
+		if what.servers[0] == "" {
+			return exportPlan{}, ops.Errorf(ops.ReasonUnsuitable, "%w", driver.CheckClient(st, v, p.ServerID))
+		}
+		return what, nil
+	}
 	var away []string
 	for _, id := range record.SnapshotServers(v, s) {
 		if placement.Alive(st, id) {
@@ -128,8 +138,11 @@ func pointOf(s *argonv1.Snapshot) stream.Point {
 	return stream.Point{ID: s.GetId(), Generation: s.GetGeneration(), Name: s.GetName()}
 }
 
-// openSnapshot opens the snapshot on the best local replica that has it.
-func openSnapshot(p *ops.Parts, e exportPlan) (ops.SnapshotView, error) {
+// openSnapshot opens the snapshot in its Ceph store, or on the best local replica that has it.
+func openSnapshot(ctx context.Context, p *ops.Parts, e exportPlan) (ops.SnapshotView, error) {
+	if record.External(e.volume) {
+		return p.Volumes.OpenExternalSnapshot(ctx, e.volume, e.snapshot, e.base)
+	}
 	own := p.View.State().Servers.Get(p.ServerID)
 	better := func(a, b *argonv1.Replica) int { return cmp.Compare(replicaRank(own, b), replicaRank(own, a)) }
 	for _, r := range slices.SortedFunc(slices.Values(e.volume.GetReplicas()), better) {
@@ -146,7 +159,7 @@ func openSnapshot(p *ops.Parts, e exportPlan) (ops.SnapshotView, error) {
 
 // export streams the snapshot from a local replica.
 func export(ctx context.Context, p *ops.Parts, e exportPlan, to exportStream) error {
-	view, err := openSnapshot(p, e)
+	view, err := openSnapshot(ctx, p, e)
 	if err != nil {
 		return err
 	}
@@ -293,7 +306,7 @@ func modifiedBetween(ctx context.Context, p *ops.Parts, volume, since, until str
 		return false, err
 	}
 	if slices.Contains(what.servers, p.ServerID) {
-		view, err := openSnapshot(p, what)
+		view, err := openSnapshot(ctx, p, what)
 		if err != nil {
 			return false, err
 		}

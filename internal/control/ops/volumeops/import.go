@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
@@ -140,7 +141,7 @@ func (i *importer) createAndFill(ctx context.Context, size uint64, write func(co
 	err = i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		v, err = PlanCreate(i.Parts, st, txn, CreateOptions{
 			Name: i.header.GetName(), Size: size, Replicas: i.header.GetReplicas(), labels: map[string]string{labelImporting: i.ServerID},
-			TemporaryFor: run,
+			Storage: i.header.GetStorage(), TemporaryFor: run,
 		})
 		return err
 	})
@@ -285,6 +286,9 @@ func (i *importer) applyIncremental(ctx context.Context, h stream.Header, apply 
 	v, ok := ops.ByName(&st.Volumes, name)
 	if !ok {
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "incremental stream is based on %s: import that snapshot first", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+	}
+	if !driver.Satisfies(v, i.header.GetStorage()) {
+		return nil, ops.Invalidf("an incremental stream cannot change the store or the placement of an existing volume")
 	}
 	base, err := incrementalBase(st, v, h)
 	if err != nil {

@@ -76,7 +76,7 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 		}
 	}
 	for c := range st.CheckpointsOf(id) {
-		if v := st.Volumes.Get(c.GetMemoryVolumeId()); v != nil {
+		if v := st.Volumes.Get(c.GetMemoryVolumeId()); v != nil && driver.Of(v).Replication {
 			own = append(own, v)
 		}
 	}

@@ -211,7 +211,8 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 	return nil
 }
 
-// checkAttachable returns an error if no server could attach the volume now.
+// checkAttachable returns an error if no server could attach the volume now, or if a move keeps its
+// primary from other work.
 func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	health, advice := apiview.VolumeHealth(st, v)
 	switch health {
@@ -224,7 +225,7 @@ func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
 		return ops.Errorf(ops.ReasonBusy, "%s: %s is still being created: try again", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
-	return nil
+	return checkNotMoving(v, what)
 }
 
 // awaitSnapshots waits until none of the snapshots is pending.

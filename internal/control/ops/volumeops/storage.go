@@ -22,13 +22,16 @@ import (
 // This file manages the placement constraints of volumes.
 
 // SetVolume updates a volume's labels, deletion protection, replica count and placement
-// constraints.
+// constraints. It also starts and cancels moves to another store.
 func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
 	id, err := changeVolumes(ctx, s.Parts, req, func(st *catalog.State, v *argonv1.Volume, others Drafts) error {
 		if err := ops.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
 			return err
 		}
 		ops.SetProtection(v.GetMeta(), req.DeletionProtection)
+		if requestsMove(v, req) {
+			return planMove(st, v, req, s.Parts.Now())
+		}
 		replicas := cmp.Or(req.GetReplicas(), v.GetDesiredReplicas())
 		setsOthers := req.DeletionProtection != nil || req.GetReplicas() != 0 || len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
 		if req.GetStorage() == nil && setsOthers {
@@ -37,7 +40,7 @@ func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (
 		if err := recordReplicas(v, replicas); err != nil {
 			return err
 		}
-		return planStorage(st, v, req.GetStorage(), others)
+		return planStorage(st, v, driver.Constraints(req.GetStorage()), others)
 	})
 	if err != nil {
 		return nil, err
@@ -74,7 +77,8 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 			Suggest(ops.Remedy(ops.ActionList, "disk", ""))
 	}
 	v.Storage = want
-	return requireCapability(v, driver.Of(v).DataDisks, "set placement constraints")
+	const what = "set placement constraints"
+	return cmp.Or(checkNotMoving(v, what), requireCapability(v, driver.Of(v).DataDisks, what))
 }
 
 // planStorage changes a volume's placement constraints. It fails if the volume's replicas could not

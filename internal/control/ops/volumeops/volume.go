@@ -84,22 +84,28 @@ type CreateOptions struct {
 	// if the volume is not being imported.
 	TemporaryFor *argonv1.DaemonRun
 	// Machine is the ID of the owning machine. The volume is created and removed with it.
-	Machine string
-	Store   argonv1.VolumeStore
-	server  string           // server for a local volume; empty means any
-	Medium  argonv1.Medium   // a snapshot clone inherits its parent's medium
-	Storage *argonv1.Storage // a snapshot clone inherits unset constraints
+	Machine   string
+	Store     argonv1.VolumeStore
+	storeName string           // set by selectStore
+	server    string           // server for a local volume; empty means any
+	Medium    argonv1.Medium   // a snapshot clone inherits its parent's medium
+	Storage   *argonv1.Storage // a snapshot clone inherits unset constraints
 }
 
 // PlanCreate adds a new volume to txn and places as many of its replicas as there are eligible
 // servers.
 func PlanCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, want CreateOptions) (*argonv1.Volume, error) {
+	if _, known := driver.Lookup(want.Store); !known {
+		return nil, ops.Invalidf("volume %s: unknown store %s", want.Name, want.Store)
+	}
+	if err := selectStore(st, txn, &want); err != nil {
+		return nil, err
+	}
 	store, _ := driver.Lookup(want.Store)
 	return planCreate(p, st, txn, store, want)
 }
 
-// planCreate is like PlanCreate, but takes the store's driver as an argument. The driver is nil if
-// the options name an unknown store.
+// planCreate is like PlanCreate, but takes the store's driver as an argument.
 func planCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions) (*argonv1.Volume, error) {
 	if old, ok := ops.ByName(&st.Volumes, want.Name); ok {
 		if want.Machine != "" {
@@ -132,6 +138,7 @@ func planCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.
 		NextReplicaId:   1,
 		OwnerMachineId:  want.Machine,
 		Store:           want.Store,
+		StoreName:       want.storeName,
 		Medium:          want.Medium,
 		TemporaryFor:    want.TemporaryFor,
 	}
@@ -178,9 +185,6 @@ func placeVolume(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver
 // checkStore rejects options that the volume's store does not support, and fills in defaults. It
 // returns the servers to exclude from placement.
 func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (never []string, err error) {
-	if store == nil {
-		return nil, ops.Invalidf("volume %s: unknown store %s", want.Name, want.Store)
-	}
 	caps, name := store.Capabilities(), store.Description().Name
 	switch {
 	case !caps.Local && want.server != "":
@@ -373,9 +377,12 @@ func (s Volumes) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequ
 	if err != nil {
 		return nil, err
 	}
-	_, err = s.Parts.Await(ctx, func(st *catalog.State) bool { return IsRemoved(st, id) })
+	st, err := s.Parts.Await(ctx, func(st *catalog.State) bool { return IsRemoved(st, id) })
 	if err != nil {
 		return nil, err
+	}
+	if problem := driver.ImageProblem(st.Volumes.Get(id)); problem != "" {
+		return nil, ops.Errorf(ops.ReasonInterrupted, "the removal of %s continues in the background: %s", ops.Resource{Kind: "volume", Name: name}, problem)
 	}
 	return &argonv1.RemoveVolumeResponse{}, nil
 }
@@ -396,13 +403,18 @@ func PlanRemove(p *ops.Parts, st *catalog.State, txn *catalog.Txn, v *argonv1.Vo
 }
 
 // IsRemoved reports whether the volume is gone, or all of its remaining replicas await removal on
-// servers that are down.
+// servers that are down. An RBD image whose deletion fails is not waited for either.
 func IsRemoved(st *catalog.State, id string) bool {
 	v := st.Volumes.Get(id)
 	if v == nil {
 		return true
 	}
-	left := 0
+	left := len(v.GetRbdImages())
+	for _, i := range v.GetRbdImages() {
+		if i.GetState() != record.RBDRemoving || i.GetProblem() == "" && v.GetMaintenanceServerId() != "" {
+			return false
+		}
+	}
 	for _, r := range v.GetReplicas() {
 		if !record.BeingRemoved(r) || placement.Alive(st, r.GetServerId()) {
 			return false

@@ -114,14 +114,16 @@ const SecretsDir = "/run/secrets"
 const NewVolumeBytes = 10 << 30
 
 // NewVolume returns the record of a new volume for an instance, without an ID or replicas.
-func NewVolume(want *argonv1.AppVolume, number uint32) *argonv1.Volume {
+func NewVolume(st *catalog.State, want *argonv1.AppVolume, number uint32) *argonv1.Volume {
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Name: VolumeName(want, number)},
 		SizeBytes: cmp.Or(want.GetSizeBytes(), NewVolumeBytes), DesiredReplicas: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
-		Storage: proto.CloneOf(want.GetStorage()),
+		Storage: driver.Constraints(want.GetStorage()),
 	}
 	if want.GetLocal() {
 		v.Store, v.DesiredReplicas = driver.DefaultLocal, 1
+	} else if name := driver.SelectStore(st, want.GetStorage(), want.GetReplicas()); name != driver.MirrorName {
+		v.Store, v.StoreName = driver.Engine(name)
 	}
 	return v
 }

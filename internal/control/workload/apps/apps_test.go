@@ -77,7 +77,7 @@ func TestNewVolume(t *testing.T) {
 		`name: "d" size_bytes: 5 replicas: 3`: "d 5 3 VOLUME_STORE_UNSPECIFIED",
 		`name: "d" size_bytes: 5 local: true`: "d 5 1 VOLUME_STORE_LOCAL",
 	} {
-		v := NewVolume(parse[argonv1.AppVolume](t, spec), 3)
+		v := NewVolume(catalog.NewState(), parse[argonv1.AppVolume](t, spec), 3)
 		if got := fmt.Sprintf("%s %d %d %v", v.GetMeta().GetName(), v.GetSizeBytes(), v.GetDesiredReplicas(), v.GetStore()); got != want {
 			t.Errorf("NewVolume(%s) = %s, want %s", spec, got, want)
 		}

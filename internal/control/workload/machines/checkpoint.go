@@ -47,7 +47,7 @@ func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
 
 // MemoryVolume returns the record of the volume that holds a checkpoint's memory. The volume is
 // thin, sized for the largest possible memory image, and has as many replicas as the machine's
-// disks. It returns an error if no server has capacity for it.
+// disks, or is in their Ceph store. It returns an error if no server has capacity for it.
 func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID string, now time.Time) (*argonv1.Volume, error) {
 	replicas := uint32(1)
 	for _, id := range m.GetSpec().GetVolumeIds() {
@@ -58,6 +58,12 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Name: "memory-" + strings.ToLower(checkpointID)},
 		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		if disk := st.Volumes.Get(id); record.External(disk) && v.GetStorage() == nil {
+			v.Store, v.StoreName = disk.GetStore(), disk.GetStoreName()
+			break
+		}
 	}
 	choose := func() ([]string, error) {
 		// Unlike a disk, a checkpoint's memory volume fills up immediately, so require free space
@@ -80,6 +86,8 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); !driver.Of(v).Snapshots {
 				return nil, nil, fmt.Errorf("disk %s is %s and does not support snapshots", v.GetMeta().GetName(), driver.For(v).Description().Name)
+			} else if v.GetMove() != nil {
+				return nil, nil, fmt.Errorf("disk %s is moving to another store", v.GetMeta().GetName())
 			}
 		}
 	}

@@ -137,7 +137,7 @@ func KeepsVolume(st *catalog.State, m *argonv1.Machine) bool {
 // guestVolumes returns the volumes of a machine's latest guest that have an in-sync replica.
 func guestVolumes(st *catalog.State, m *argonv1.Machine) (volumes []*argonv1.Volume) {
 	add := func(id string) {
-		if v := st.Volumes.Get(id); record.AnyInSync(v) {
+		if v := st.Volumes.Get(id); record.AnyInSync(v) && !record.External(v) {
 			volumes = append(volumes, v)
 		}
 	}

@@ -178,7 +178,7 @@ func (t *reserve) try(lost []string) verdict {
 func displaced(st *catalog.State, lost []string) (list []*argonv1.Machine) {
 	for _, id := range lost {
 		for m := range st.MachinesOn(id) {
-			tied := m.GetInstanceOf().GetServerId() != "" || placement.CheckVolumeAccess(st, m.GetSpec().GetVolumeIds(), "") != nil
+			tied := m.GetInstanceOf().GetServerId() != "" || HasLocalVolume(st, m)
 			if m.GetAssignment().GetServerId() == id && record.ToRun(m) && record.Priority(m) >= 0 && !tied {
 				list = append(list, m)
 			}
