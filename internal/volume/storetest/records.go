@@ -7,6 +7,8 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -53,6 +55,31 @@ func (r *Records) UpdateVolume(_ context.Context, id string, change func(*argonv
 	}
 	r.put(v)
 	return proto.CloneOf(v), nil
+}
+
+// Await waits until a volume's record meets a condition, and returns that record.
+func (r *Records) Await(t testing.TB, id string, condition func(*argonv1.Volume) bool) *argonv1.Volume {
+	t.Helper()
+	deadline := time.After(4 * timeout)
+	for {
+		changed := r.VolumeChanged(id)
+		if v := r.Volume(id); condition(v) {
+			return v
+		}
+		select {
+		case <-changed:
+		case <-deadline:
+			t.Fatalf("timed out; the record is %v", r.Volume(id))
+		}
+	}
+}
+
+// Change is like UpdateVolume, for a change that cannot fail.
+func (r *Records) Change(id string, change func(*argonv1.Volume)) {
+	_, _ = r.UpdateVolume(context.Background(), id, func(v *argonv1.Volume) error {
+		change(v)
+		return nil
+	})
 }
 
 // GetVolume returns a volume's record.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"syscall"
 	"testing"
@@ -35,8 +36,55 @@ type Env struct {
 // register a t.Cleanup function that closes it. The suite may call the callback again before that
 // cleanup runs.
 func Run(t *testing.T, open func(t *testing.T, w Env) volume.Store) {
-	for name, test := range map[string]func(*subject){
-		"replicas":           (*subject).replicas,
+	tests := map[string]func(*subject){
+		"replicas":         (*subject).replicas,
+		"full disk, holes": (*subject).fullDiskHoles,
+		"broken disk":      (*subject).brokenDisk,
+		"broken disk, FUA": (*subject).brokenDiskFUA,
+		"one failed sync":  (*subject).diskBreaksOnce,
+		"unreadable disk":  (*subject).unreadableDisk,
+	}
+	maps.Copy(tests, attachmentTests())
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			s := &subject{T: t, w: Env{NewRecords(), &Disk{FS: layer.OS{}}, t.TempDir()}}
+			s.create, s.setFull = s.createReplica, s.w.Disk.Full.Store
+			s.reopen = func() {
+				s.store = open(t, s.w)
+				s.Attacher = s.store
+			}
+			s.reopen()
+			test(s)
+		})
+	}
+}
+
+// External describes a store that keeps no replicas on the server's disks.
+type External struct {
+	// Open opens the store. It is called again to simulate a restart.
+	Open func(t *testing.T, records *Records) volume.Attacher
+	// Create completes the record of a new volume, adds it to records, and creates the volume.
+	Create func(t *testing.T, records *Records, v *argonv1.Volume)
+	// SetFull makes the store run out of space, or gives it space again.
+	SetFull func(t *testing.T, full bool)
+}
+
+// RunExternal runs the part of the suite that does not depend on the server's disks.
+func RunExternal(t *testing.T, e External) {
+	for name, test := range attachmentTests() {
+		t.Run(name, func(t *testing.T) {
+			s := &subject{T: t, w: Env{Records: NewRecords()}}
+			s.create = func() { e.Create(t, s.w.Records, newVolume()) }
+			s.setFull = func(full bool) { e.SetFull(t, full) }
+			s.reopen = func() { s.Attacher = e.Open(t, s.w.Records) }
+			s.reopen()
+			test(s)
+		})
+	}
+}
+
+func attachmentTests() map[string]func(*subject) {
+	return map[string]func(*subject){
 		"persistence":        (*subject).persistence,
 		"request validation": (*subject).requestValidation,
 		"one primary":        (*subject).onePrimary,
@@ -44,25 +92,20 @@ func Run(t *testing.T, open func(t *testing.T, w Env) volume.Store) {
 		"crash":              (*subject).crash,
 		"growth":             (*subject).growth,
 		"full disk":          (*subject).fullDisk,
-		"full disk, holes":   (*subject).fullDiskHoles,
-		"broken disk":        (*subject).brokenDisk,
-		"broken disk, FUA":   (*subject).brokenDiskFUA,
-		"one failed sync":    (*subject).diskBreaksOnce,
-		"unreadable disk":    (*subject).unreadableDisk,
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := &subject{T: t, open: open, w: Env{NewRecords(), &Disk{FS: layer.OS{}}, t.TempDir()}}
-			s.Store = open(t, s.w)
-			test(s)
-		})
 	}
 }
 
 type subject struct {
 	*testing.T
-	volume.Store
-	open func(*testing.T, Env) volume.Store
-	w    Env
+	volume.Attacher
+	store          volume.Store // nil for an External store
+	w              Env
+	create, reopen func()
+	setFull        func(bool)
+}
+
+func newVolume() *argonv1.Volume {
+	return &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: size}
 }
 
 func (s *subject) must(err error) {
@@ -72,15 +115,15 @@ func (s *subject) must(err error) {
 	}
 }
 
-// create creates a volume with one replica, as a server would.
-func (s *subject) create() {
+// createReplica creates a volume with one replica, as a server would.
+func (s *subject) createReplica() {
 	s.Helper()
-	made, err := s.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
+	made, err := s.store.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
 	s.must(err)
-	s.w.Records.Put(&argonv1.Volume{
-		Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: size, DesiredReplicas: 1, NextReplicaId: 2,
-		Replicas: []*argonv1.Replica{{Id: 1, ServerId: ServerID, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Incarnation: made.Incarnation}},
-	})
+	v := newVolume()
+	v.DesiredReplicas, v.NextReplicaId = 1, 2
+	v.Replicas = []*argonv1.Replica{{Id: 1, ServerId: ServerID, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Incarnation: made.Incarnation}}
+	s.w.Records.Put(v)
 }
 
 func (s *subject) record() *argonv1.Volume { return s.w.Records.Volume(volumeID) }
@@ -147,27 +190,28 @@ func repeatByte(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }
 
 func (s *subject) replicas() {
 	s.create()
-	if got := s.List(); len(got) != 1 || !slices.Equal(got[volumeID], []uint32{1}) {
+	if got := s.store.List(); len(got) != 1 || !slices.Equal(got[volumeID], []uint32{1}) {
 		s.Errorf("List() = %v", got)
 	}
 	a := s.attach()
 	s.must(s.do(a, write(0, repeatByte('a', 4096))))
 	s.detach(a)
-	_, err := s.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
+	_, err := s.store.Create(volume.ReplicaSpec{VolumeID: volumeID, ReplicaID: 1, SizeBytes: size})
 	s.must(err)
 	a = s.attach()
 	s.checkContent(a, 0, repeatByte('a', 4096)) // a second Create keeps the data
 	s.detach(a)
-	if used, err := s.Used(volumeID, 1); err != nil || used.Bytes < 4096 || used.Bytes >= size {
+	if used, err := s.store.Used(volumeID, 1); err != nil || used.Bytes < 4096 || used.Bytes >= size {
 		s.Errorf("Used() = %+v, %v", used, err)
 	}
 	for range 2 { // Remove is idempotent
-		s.must(s.Remove(volumeID, 1))
+		s.must(s.store.Remove(volumeID, 1))
 	}
-	if got := s.open(s.T, s.w).List(); len(got) != 0 {
+	s.reopen()
+	if got := s.store.List(); len(got) != 0 {
 		s.Errorf("List() after Remove = %v", got)
 	}
-	if _, err := s.Used(volumeID, 1); err == nil {
+	if _, err := s.store.Used(volumeID, 1); err == nil {
 		s.Error("Used succeeded for a removed replica")
 	}
 }
@@ -188,7 +232,7 @@ func (s *subject) persistence() {
 	if v := s.record(); !v.GetClean() || v.GetAttachment() != nil || v.GetEpoch() != 1 {
 		s.Errorf("record after Detach = %v", v)
 	}
-	s.Store = s.open(s.T, s.w)
+	s.reopen()
 	s.checkContent(s.attach(), 512, want)
 }
 
@@ -320,7 +364,7 @@ func (s *subject) fullDiskHoles() {
 
 func (s *subject) checkWaitsForSpace(a volume.Attachment, r volume.Request) {
 	s.Helper()
-	s.w.Disk.Full.Store(true)
+	s.setFull(true)
 	written := s.start(a, r)
 	for a.Status().GetCondition() != argonv1.VolumeCondition_VOLUME_CONDITION_FULL {
 		select {
@@ -329,7 +373,7 @@ func (s *subject) checkWaitsForSpace(a volume.Attachment, r volume.Request) {
 		case <-time.After(time.Millisecond):
 		}
 	}
-	s.w.Disk.Full.Store(false)
+	s.setFull(false)
 	s.must(<-written)
 }
 
@@ -401,4 +445,22 @@ func (s *subject) unreadableDisk() {
 	if err := s.do(a, volume.Request{Op: volume.OpRead, Len: 4096, Data: make([]byte, 4096)}); err == nil {
 		s.Error("read succeeded on an unreadable disk")
 	}
+}
+
+// Do submits a request and waits for its result.
+func Do(d volume.Device, r *volume.Request) error {
+	done := make(chan error, 1)
+	r.Done = func(err error) { done <- err }
+	d.Submit(r)
+	return <-done
+}
+
+// Content returns all data of a device that is at most volume.MaxRequest bytes large.
+func Content(t testing.TB, d volume.Device) []byte {
+	t.Helper()
+	r := &volume.Request{Op: volume.OpRead, Len: d.Size(), Data: make([]byte, d.Size())}
+	if err := Do(d, r); err != nil {
+		t.Fatal(err)
+	}
+	return r.Data
 }
