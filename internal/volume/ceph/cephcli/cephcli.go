@@ -51,8 +51,7 @@ mon_client_hunt_parallel = 5
 mon_client_hunt_interval = 1
 mon_client_ping_interval = 1
 mon_client_ping_timeout = 3
-rbd_blocklist_expire_seconds = %d
-`, c.GetFsid(), c.GetMonitors(), key, BlocklistSeconds)
+`, c.GetFsid(), c.GetMonitors(), key)
 }
 
 // New writes a client configuration that only its owner can read to path, and returns a Client that

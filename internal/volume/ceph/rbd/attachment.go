@@ -45,9 +45,11 @@ type attachment struct {
 	session *session
 
 	// These fields belong to the run goroutine.
-	paused bool
-	record *argonv1.Volume // the newest record seen in this epoch
-	exited string          // the address of the last gateway that exited cleanly
+	paused     bool
+	record     *argonv1.Volume // the newest record seen in this epoch
+	exited     string          // the address of the last gateway that exited cleanly
+	fenced     string          // the address that was blocklisted last
+	background sync.WaitGroup
 
 	// waiting completes the sentence "the volume is waiting". It is nil while the volume serves.
 	waiting                     atomic.Pointer[string]

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
@@ -49,9 +51,14 @@ func (i image) sibling(name string) image { return image{client: i.client, name:
 
 // run runs an rbd command on the image, with a timeout.
 func (i image) run(ctx context.Context, args ...string) error {
+	return i.command(ctx, "rbd", append(args, i.String())...)
+}
+
+// command runs any Ceph program with a timeout.
+func (i image) command(ctx context.Context, program string, args ...string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, commandTimeout, errTimeout)
 	defer cancel()
-	_, err := i.client.Run(ctx, "rbd", append(args, i.String())...)
+	_, err := i.client.Run(ctx, program, args...)
 	return err
 }
 
@@ -143,16 +150,32 @@ func (i image) watchers(ctx context.Context) (addresses []string, err error) {
 	return addresses, err
 }
 
-// blocklist makes the OSDs reject a client. A client that connects afterwards sends the new OSD map
-// epoch with its requests, so no OSD serves it before that OSD knows of the entry.
-func (i image) blocklist(ctx context.Context, address string) error {
+// fence blocklists a client, if address is not empty, and removes its exclusive lock. The lock must not
+// be left for librbd to break, because librbd would replace the blocklist entry with one that lasts an
+// hour. The option that changes this duration makes Ceph 16 fail to break locks at all.
+func (i image) fence(ctx context.Context, address string) error {
 	if address == "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, commandTimeout, errTimeout)
-	defer cancel()
-	_, err := i.client.Run(ctx, "ceph", "osd", "blocklist", "add", address, strconv.Itoa(cephcli.BlocklistSeconds))
-	return err
+	var locks []struct{ ID, Locker, Address string }
+	g, both := errgroup.WithContext(ctx)
+	g.Go(func() error { return i.blocklist(both, address) })
+	g.Go(func() error { return ignore(syscall.ENOENT, i.query(both, &locks, "lock", "ls")) })
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	for _, lock := range locks {
+		if lock.Address == address {
+			return i.command(ctx, "rbd", "lock", "rm", "--rbd-blocklist-on-break-lock=false", i.String(), lock.ID, lock.Locker)
+		}
+	}
+	return nil
+}
+
+// blocklist makes the OSDs reject a client. A client that connects afterwards sends the new OSD map
+// epoch with its requests, so no OSD serves it before that OSD knows of the entry.
+func (i image) blocklist(ctx context.Context, address string) error {
+	return i.command(ctx, "ceph", "osd", "blocklist", "add", address, strconv.Itoa(cephcli.BlocklistSeconds))
 }
 
 // changes returns sorted ranges that cover all changes since the named snapshot. Without a name,

@@ -101,7 +101,7 @@ func (s *Store) execute(ctx context.Context, task Task, v *argonv1.Volume, descr
 	case TaskFlatten:
 		err = i.flatten(ctx)
 	case TaskRemove:
-		if err = i.blocklist(ctx, described.GetClient()); err == nil {
+		if err = i.fence(ctx, described.GetClient()); err == nil {
 			err = i.remove(ctx)
 		}
 	}

@@ -135,27 +135,34 @@ func (f *fixture) fencing(t *testing.T) {
 	}
 	checkContent(t, "after the old primary's write", successor, fill(0, mib, 'b').Data)
 
-	var osdMap struct{ Blocklist map[string]string }
-	must(t, f.ceph.JSON(t.Context(), &osdMap, "ceph", "osd", "dump"))
-	if until := osdMap.Blocklist[stale.address]; until < time.Now().AddDate(5, 0, 0).Format(time.DateOnly) {
-		t.Errorf("client %s is blocklisted until %q, want years", stale.address, until)
-	}
+	f.checkBlocklisted(t, stale)
 	must(t, successor.Detach(t.Context()))
 	if client := record.RBDImage(records.Volume("v")).GetClient(); client != "" {
 		t.Errorf("client %s is still recorded after a clean detach", client)
 	}
 }
 
+func (f *fixture) checkBlocklisted(t *testing.T, stale *session) {
+	t.Helper()
+	var osdMap struct{ Blocklist map[string]string }
+	must(t, f.ceph.JSON(t.Context(), &osdMap, "ceph", "osd", "dump"))
+	if until := osdMap.Blocklist[stale.address]; until < time.Now().AddDate(5, 0, 0).Format(time.DateOnly) {
+		t.Errorf("client %s is blocklisted until %q, want years", stale.address, until)
+	}
+}
+
+// gatewayCrash kills a gateway that holds the exclusive lock.
 func (f *fixture) gatewayCrash(t *testing.T) {
 	records := storetest.NewRecords()
 	f.create(t, records, newVolume("v", mib, nil))
 	a := attach(t, f.open(t, records), "v")
 	must(t, storetest.Do(a, fill(0, mib, 'a')))
-	g := a.session.gateway
-	g.kill()
-	<-g.exited
+	stale := a.session
+	stale.gateway.kill()
+	<-stale.gateway.exited
 	must(t, storetest.Do(a, fill(0, mib, 'b')))
 	checkContent(t, "after the crash", a, fill(0, mib, 'b').Data)
+	f.checkBlocklisted(t, stale)
 }
 
 func takeSnapshot(t *testing.T, records *storetest.Records, id uint32) *argonv1.Snapshot {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -37,8 +36,7 @@ func (s *session) fail(err error) {
 
 // run opens one session after another until the attachment ends.
 func (a *attachment) run() {
-	var watcher sync.WaitGroup
-	watcher.Go(a.watchEpoch)
+	a.background.Go(a.watchEpoch)
 	for failures := 0; a.ctx.Err() == nil; {
 		switch err := a.runSession(); {
 		case errors.Is(err, errDetached):
@@ -54,7 +52,7 @@ func (a *attachment) run() {
 	for range cap(a.slots) {
 		a.slots <- struct{}{}
 	}
-	watcher.Wait()
+	a.background.Wait()
 	a.markReady()
 	close(a.done)
 }
@@ -117,6 +115,10 @@ func (a *attachment) runSession() error {
 		a.exited = s.address
 	}
 	close(s.closed)
+	if err != nil && !errors.Is(err, errDetached) {
+		// The gateway may have been fenced. An empty update ends the attachment if it has a successor.
+		err = cmp.Or(a.update(func(*argonv1.Volume, *argonv1.RbdImage) {}), err)
+	}
 	return err
 }
 
@@ -126,9 +128,13 @@ func (a *attachment) open() (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	if previous := findImage(a.record, i.name).GetClient(); previous != a.exited {
-		if err := i.blocklist(a.ctx, previous); err != nil { // R2
+	if previous := findImage(a.record, i.name).GetClient(); previous != "" && previous != a.exited {
+		if err := i.fence(a.ctx, previous); err != nil { // R2
 			return nil, fmt.Errorf("fence the previous primary: %w", err)
+		}
+		if previous != a.fenced {
+			a.fenced = previous
+			a.background.Go(func() { a.renewFence(i, previous) })
 		}
 	}
 	s, err := a.startSession(i)
@@ -148,6 +154,16 @@ func (a *attachment) open() (*session, error) {
 		return nil, errors.Join(err, s.gateway.close())
 	}
 	return s, nil
+}
+
+// renewFence repeats a blocklist entry after a while. Another client, such as a running flatten, may
+// have broken the old primary's lock during the takeover, and so shortened the entry to an hour.
+func (a *attachment) renewFence(i image, address string) {
+	for backoff.Sleep(a.ctx, commandTimeout) == nil {
+		if i.blocklist(a.ctx, address) == nil {
+			return
+		}
+	}
 }
 
 // startSession starts a gateway and finds its Ceph address. QEMU does not report the address, so it

@@ -101,7 +101,7 @@ func (a *attachment) rollBack(s *session) error {
 
 // restore makes the image equal to one of its snapshots.
 func (a *attachment) restore(s *session, snapshot image) error {
-	ranges, err := differences(a.ctx, snapshot, s.image)
+	ranges, err := s.image.changes(a.ctx, snapshot.snapshot)
 	if err != nil {
 		return err
 	}
@@ -127,12 +127,6 @@ func (a *attachment) restore(s *session, snapshot image) error {
 		})
 	}
 	return cmp.Or(g.Wait(), a.ctx.Err())
-}
-
-// differences returns sorted ranges that cover every difference between a snapshot and a later state
-// of the same image.
-func differences(ctx context.Context, older, newer image) ([]volume.Range, error) {
-	return newer.changes(ctx, older.snapshot)
 }
 
 // readIfDifferent returns the data of one image in a range, or nil if another image has the same.
@@ -166,7 +160,7 @@ func (s *Store) OpenSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, b
 	if base == nil {
 		opened.ranges, err = i.changes(ctx, "")
 	} else if opened.base, err = openGateway(ctx, s.Dir, i.at(base.GetGeneration())); err == nil {
-		opened.ranges, err = differences(ctx, i.at(base.GetGeneration()), i)
+		opened.ranges, err = i.changes(ctx, i.at(base.GetGeneration()).snapshot)
 	}
 	if err != nil {
 		return nil, errors.Join(err, opened.Close())

@@ -1,0 +1,198 @@
+package e2e_test
+
+import (
+	"bytes"
+	"crypto/rand"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// TestCephVolumes runs the volume and machine features on RBD, with Ceph as the default store.
+func TestCephVolumes(t *testing.T) {
+	whole := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	createCephStore(t, whole, "big", whole.S(1))
+	whole.Argon(whole.S(1), "cluster", "set", "--default-store", "big")
+	for _, step := range []struct {
+		name string
+		run  func(*testing.T, *harness.Cluster)
+	}{
+		{"move", cephMove},
+		{"machine", cephMachine},
+		{"app", cephApp},
+		{"snapshots and streams", cephSnapshots},
+	} {
+		t.Run(step.name, func(t *testing.T) { step.run(t, whole.For(t)) })
+	}
+}
+
+// awaitStore waits until a volume is in a store, and has no data left in any other.
+func awaitStore(c *harness.Cluster, s *devcluster.Server, name, store string) {
+	c.T.Helper()
+	c.Eventually("volume "+name+" is only in store "+store, func() bool {
+		view, err := c.Volume(s, name)
+		v := view.GetVolume()
+		return err == nil && driver.StoreName(v) == store && v.GetMove() == nil &&
+			len(v.GetReplicas())+len(v.GetRbdImages()) == max(1, int(v.GetDesiredReplicas()))
+	})
+}
+
+func cephSnapshots(t *testing.T, c *harness.Cluster) {
+	s := c.S(1)
+	monday := make([]byte, 16<<20)
+	_, _ = rand.Read(monday[4<<20 : 12<<20])
+	tuesday := bytes.Clone(monday)
+	_, _ = rand.Read(tuesday[11<<20 : 13<<20])
+	clear(tuesday[5<<20 : 6<<20])
+	c.Argon(s, "volume", "create", "db", "--size", "16MiB")
+	writeVolume(t, c, s, "db", monday)
+	c.Argon(s, "snapshot", "create", "db", "monday")
+	writeVolume(t, c, s, "db", tuesday)
+	c.Argon(s, "snapshot", "create", "db", "tuesday")
+	c.Argon(s, "volume", "create", "copy", "--snapshot", "db/tuesday")
+	c.Argon(s, "snapshot", "rollback", "db", "monday")
+	testStreams(t, c, monday, tuesday)
+	for _, name := range []string{"db", "copy", "second"} {
+		awaitStore(c, s, name, "big")
+	}
+	c.Argon(s, "volume", "flatten", "copy")
+	c.Argon(s, "volume", "rm", "db", "--yes")
+	if !bytes.Equal(content(t, c, c.S(3), "copy"), tuesday) {
+		t.Error("the flattened clone differs from its snapshot")
+	}
+}
+
+func startCephCounter(t *testing.T, c *harness.Cluster) *devcluster.Server {
+	s := c.S(1)
+	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
+	c.Argon(s, "machine", "create", machine, "--image", "tiny", "--store", "big", "--memory", "128MiB", "--publish", "8080:80")
+	awaitStore(c, s, machine, "big")
+	return c.ByName(c.Running(s, machine))
+}
+
+func cephMachine(t *testing.T, c *harness.Cluster) {
+	home := c.Other(startCephCounter(t, c).Name)
+	w := c.Watch(port, home)
+	awaitCount(c, w, 5)
+	boot := lastBoot(t, w)
+	c.Migrate(home, machine, home)
+	for _, args := range [][]string{{"resize", machine, "1GiB"}, {"move", machine, "--store", "mirror"}, {"move", machine, "--store", "big"}} {
+		c.Argon(home, append([]string{"volume"}, args...)...)
+		awaitCount(c, w, 5)
+	}
+	must(t, home.Reload())
+	awaitCount(c, w, 30)
+	if lastBoot(t, w) != boot {
+		t.Error("the guest was restarted")
+	}
+	w.Stop()
+	must(t, c.WaitReady(t.Context()))
+	resumesFromCheckpoint(t, c, home)
+	c.Argon(home, "machine", "stop", machine, "--force")
+}
+
+func cephApp(t *testing.T, c *harness.Cluster) {
+	s := c.S(1)
+	c.Argon(s, "app", "run", "adder", harness.Program(t), "--singleton", "--publish", "8081:80", "--memory", "64MiB", "--volume", "sums:/data,size=64MiB")
+	awaitStore(c, s, "sums", "big")
+	add := adder(c, "8081")
+	add()
+	c.Argon(s, "volume", "move", "sums", "--store", "mirror")
+	add()
+	c.Argon(s, "app", "stop", "adder")
+}
+
+// fioVerify writes and verifies a volume, or with --verify_only checks the data of an earlier run.
+func fioVerify(t *testing.T, uri string, pattern int, more ...string) {
+	t.Helper()
+	run(t, "fio", append([]string{
+		"--name=move", "--ioengine=nbd", "--uri=" + uri, "--aux-path=" + t.TempDir(), "--rw=randwrite", "--bs=64k", "--iodepth=8",
+		"--verify=pattern", fmt.Sprintf("--verify_pattern=0x%08x%%o", pattern), "--verify_fatal=1", "--end_fsync=1",
+	}, more...)...)
+}
+
+// cephMove moves a volume in both directions while fio overwrites and verifies it.
+func cephMove(t *testing.T, c *harness.Cluster) {
+	s := c.S(2)
+	c.Argon(s, "volume", "create", "moving", "--size", "32MiB", "--store", "mirror")
+	uri, end, err := c.Connect(s, "moving")
+	must(t, err)
+	defer end()
+	pattern := 0
+	for _, store := range []string{"big", "mirror"} {
+		c.Argon(s, "volume", "move", "moving", "--store", store, "--no-wait")
+		c.Eventually("the move finishes", func() bool {
+			pattern++
+			fioVerify(t, uri, pattern)
+			v, err := c.Volume(s, "moving")
+			return err == nil && v.GetVolume().GetMove() == nil
+		})
+		awaitStore(c, s, "moving", store)
+		fioVerify(t, uri, pattern, "--verify_only")
+	}
+	c.Argon(s, "volume", "scrub", "moving", "--wait")
+}
+
+// TestCephServerLoss loses servers that run a monitor and an OSD, and are a volume's primary.
+func TestCephServerLoss(t *testing.T) {
+	whole := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	createCephStore(t, whole, "big", whole.Servers()...)
+	t.Run("during a move", func(t *testing.T) { cephMoveInterrupted(t, whole.For(t)) })
+	t.Run("under a machine", func(t *testing.T) { cephMachineFailover(t, whole.For(t)) })
+}
+
+func cephMoveInterrupted(t *testing.T, c *harness.Cluster) {
+	primary, other := c.S(2), c.S(1)
+	c.Argon(other, "volume", "create", "moving", "--size", "128MiB")
+	for pattern, store := range []string{"big", "mirror"} {
+		c.Eventually("the store is healthy", func() bool { return getStore(t, c, other, "big").GetStatus().GetHealth() == record.StoreHealthy })
+		uri, end, err := c.Connect(primary, "moving")
+		must(t, err)
+		fioVerify(t, uri, pattern+1)
+		since := time.Now()
+		c.Argon(other, "volume", "move", "moving", "--store", store, "--no-wait")
+		c.Eventually("the copy starts", func() bool {
+			v, _ := c.Volume(other, "moving")
+			return v.GetVolume().GetMove().GetAttempt() != 0
+		})
+		must(t, primary.Kill(t.Context()))
+		end()
+		c.Eventually("another server restarts the move", func() bool { return len(c.Events(other, "move-restarted", since)) > 0 })
+		must(t, primary.Start(t.Context()))
+		awaitStore(c, other, "moving", store)
+		uri, end, err = c.Connect(other, "moving")
+		must(t, err)
+		fioVerify(t, uri, pattern+1, "--verify_only")
+		end()
+	}
+}
+
+// cephMachineFailover kills or pauses the machine's server ten times. The watcher fails the test if a
+// guest finds a lower count on its disk than an earlier guest had synced.
+func cephMachineFailover(t *testing.T, c *harness.Cluster) {
+	home := startCephCounter(t, c)
+	w := c.Watch(port, c.Servers()...)
+	for round := range 10 {
+		awaitCount(c, w, 5)
+		c.Healthy(home, machine)
+		name, fail, restore := "killed", home.Kill, func() error { return home.Start(t.Context()) }
+		if round%2 == 1 {
+			name, fail, restore = "paused", home.Pause, home.Resume
+		}
+		start := time.Now()
+		must(t, fail(t.Context()))
+		next := c.ByName(c.Running(c.Other(home.Name), machine, home.Name))
+		t.Logf("round %d, %s %s: the volume was open and the guest started after %.1f s", round+1, home.Name, name, time.Since(start).Seconds())
+		awaitCount(c, w, 5)
+		must(t, restore())
+		c.Alive(next, home)
+		awaitSingleGuest(c)
+		home = next
+	}
+	awaitCount(c, w, 5)
+}
