@@ -63,6 +63,7 @@ type Client struct {
 	Firewall    argonv1connect.FirewallServiceClient
 	Apps        argonv1connect.AppServiceClient
 	Shares      argonv1connect.ShareServiceClient
+	Stores      argonv1connect.StoreServiceClient
 	Secrets     argonv1connect.SecretServiceClient
 	Events      argonv1connect.EventServiceClient
 	Resources   argonv1connect.ResourceServiceClient
@@ -132,6 +133,7 @@ func newClient(transport *http.Transport, url string, interceptors []connect.Int
 		Firewall:    argonv1connect.NewFirewallServiceClient(h, url, with),
 		Apps:        argonv1connect.NewAppServiceClient(h, url, with),
 		Shares:      argonv1connect.NewShareServiceClient(h, url, with),
+		Stores:      argonv1connect.NewStoreServiceClient(h, url, with),
 		Resources:   argonv1connect.NewResourceServiceClient(h, url, with),
 		Secrets:     argonv1connect.NewSecretServiceClient(h, url, with),
 		Events:      argonv1connect.NewEventServiceClient(h, url, with),

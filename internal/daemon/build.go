@@ -55,6 +55,7 @@ import (
 	"github.com/argon-cluster/argon/internal/share/fileserver"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/local"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
@@ -276,6 +277,7 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 			record.SetCapability(observed, record.CapNetworks, m.networks.Supported())
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
 			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.CheckSupported() == nil)
+			record.SetCapability(observed, record.CapCephServer, s.services != nil && deploy.Available())
 			record.SetCapability(observed, record.CapTPM, tpm.Available())
 			record.SetCapability(observed, record.CapNFSServer, fileserver.Available())
 			record.SetCapability(observed, record.CapNFSClient, hasNFSClient())

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/agent/storage"
@@ -73,6 +74,8 @@ type Options struct {
 	// stored.
 	users   confine.Users
 	fdStore storage.FDStore
+	// services runs Ceph's daemons. It is nil if this server cannot run them.
+	services cephnode.Supervisor
 	// The runner field runs the processes of app instances. The guests field gives access to the
 	// processes of all workloads on this server. Both are nil if the server runs no workloads.
 	runner, guests proc.Runner

@@ -65,6 +65,9 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	})
 	defer driver.Close()
 	o.Hypervisor, o.fdStore, o.runner, o.guests = driver, g, instances, g
+	if os.Geteuid() == 0 && g.Supports("services") {
+		o.services = g
+	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -8,9 +8,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/redundancy"
+	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/control/clustershutdown"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/keyrotation"
@@ -126,6 +128,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		m.observer.Run,
 		m.agent.Arrive,
 		m.secrets.Run,
+		func(ctx context.Context) error { return s.runCephNode(ctx, m) },
 		func(ctx context.Context) error { return s.member.Membership.Run(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.Maintenance.Run(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.Backups.Run(ctx, m.view) },
@@ -142,12 +145,26 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 	return g.Wait()
 }
 
+// runCephNode manages this server's Ceph daemons, if it can run any.
+func (s *server) runCephNode(ctx context.Context, m *memberParts) error {
+	if s.services == nil {
+		return nil
+	}
+	node := cephnode.Reconciler{
+		ServerID: m.serverID, Dir: s.paths.ceph(), RunDir: s.paths.cephSockets(),
+		Catalog: m.store, View: m.view, Clients: m.ceph, Supervisor: s.services, Log: s.Log,
+	}
+	return node.Run(ctx)
+}
+
 // lead runs the leader-only loops.
 func (s *server) lead(ctx context.Context, m *memberParts) error {
 	links := &redundancy.Watcher{ServerID: s.member.ID(), State: m.view.State, Probe: s.member.Paths.Probe, Emit: m.events.Put}
 	defer s.metrics.RegisterLeader(func() int { return len(clusterops.Warnings(ctx, s.Parts())) }, links.Unreachable)()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return links.Run(ctx) })
+	stores := cephstore.Leader{Catalog: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Emit: m.events.Put, Now: time.Now, Log: s.Log}
+	g.Go(func() error { return stores.Run(ctx) })
 	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
 	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })

@@ -30,6 +30,8 @@ func LogDir(dir string) string { return filepath.Join(dir, "log") }
 func (p paths) adminSocket() string  { return filepath.Join(p.runDir, "admin.sock") }
 func (p paths) lastKnown() string    { return filepath.Join(p.runDir, "last-known.json") }
 func (p paths) cephClients() string  { return filepath.Join(p.runDir, "ceph-clients") }
+func (p paths) ceph() string         { return filepath.Join(p.dir, "ceph") }
+func (p paths) cephSockets() string  { return filepath.Join(p.runDir, "ceph-sockets") }
 func (p paths) images() string       { return filepath.Join(p.dir, "images") }
 func (p paths) volumes() string      { return filepath.Join(p.dir, "volumes") }
 func (p paths) local() string        { return filepath.Join(p.volumes(), localDir) }

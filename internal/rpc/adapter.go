@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/secretops"
 	"github.com/argon-cluster/argon/internal/control/ops/serverops"
 	"github.com/argon-cluster/argon/internal/control/ops/shareops"
+	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/ops/supportops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
@@ -90,6 +91,11 @@ func (a *API) host() (serverops.Host, error) {
 func (a *API) floatingIPs() (networkops.FloatingIPs, error) {
 	p, err := a.parts()
 	return networkops.FloatingIPs{Parts: p}, err
+}
+
+func (a *API) stores() (storeops.Stores, error) {
+	p, err := a.parts()
+	return storeops.Stores{Parts: p}, err
 }
 
 func (a *API) apps() (appops.Apps, error) {

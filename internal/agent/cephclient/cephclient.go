@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"path/filepath"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
@@ -36,11 +37,20 @@ func (c *Clients) Client(ctx context.Context, name string) (*cephcli.Client, err
 	if store == nil {
 		return nil, fmt.Errorf("store %s: %w", name, catalog.ErrNotFound)
 	}
-	key, err := c.key(ctx, st, store.GetCeph().GetKeySecret())
+	key, err := c.Key(ctx, store)
 	if err != nil {
-		return nil, fmt.Errorf("read the key of store %s: %w", name, err)
+		return nil, err
 	}
-	return cephcli.New(filepath.Join(c.dir, name+".conf"), store.GetCeph(), string(key))
+	return cephcli.New(filepath.Join(c.dir, name+".conf"), store.GetCeph(), key)
+}
+
+// Key returns a store's CephX key.
+func (c *Clients) Key(ctx context.Context, store *argonv1.Store) (string, error) {
+	key, err := c.key(ctx, c.view.State(), store.GetCeph().GetKeySecret())
+	if err != nil {
+		return "", fmt.Errorf("read the key of store %s: %w", store.GetMeta().GetName(), err)
+	}
+	return string(key), nil
 }
 
 func (c *Clients) key(ctx context.Context, st *catalog.State, secretName string) (key []byte, err error) {

@@ -32,10 +32,12 @@ const (
 	// Helpers are the programs that the daemon runs itself, such as the QEMU that detects hardware
 	// acceleration. Guests are started by the supervisor.
 	Helpers Part = "helpers"
+	// Ceph consists of the Ceph daemons that the supervisor runs.
+	Ceph Part = "ceph"
 )
 
 // Parts lists all parts.
-var Parts = []Part{Supervisor, Daemon, Guests, Helpers}
+var Parts = []Part{Supervisor, Daemon, Guests, Helpers, Ceph}
 
 // process is one process of a server.
 type process struct {
@@ -94,6 +96,8 @@ func partOf(args []string) Part {
 	switch {
 	case slices.Contains(args, "--role=daemon"):
 		return Daemon
+	case slices.Contains([]string{"ceph-mon", "ceph-mgr", "ceph-osd", "ceph-mds"}, args[0]):
+		return Ceph
 	case slices.Contains(args, "server"):
 		return Supervisor
 	case slices.Contains(args, "-nodefaults") && !slices.Contains(args, "-name"):

@@ -279,6 +279,16 @@ func (c *Client) inheritFiles(names string) error {
 // feature.
 func (c *Client) Supports(what string) bool { return slices.Contains(c.features, what) }
 
+// SetServices sets the infrastructure processes that the supervisor keeps running; see
+// proc.Services.Set. Services need no lease, are never fenced, and stop after the daemon and the guests.
+func (c *Client) SetServices(ctx context.Context, desired []proc.Service) (stopping []string, err error) {
+	if !c.Supports("services") {
+		return nil, ErrUnsupported
+	}
+	a, err := c.call(ctx, request{Op: opServices, Services: desired})
+	return a.Stopping, err
+}
+
 // List implements proc.Runner.
 func (c *Client) List(ctx context.Context) ([]proc.Running, error) {
 	a, err := c.call(ctx, request{Op: opList})

@@ -7,13 +7,16 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
 // conn is the supervisor's end of the connection to one daemon.
 type conn struct {
-	nc      *net.UnixConn
-	guests  *guests
-	fdStore *fdStore
+	nc       *net.UnixConn
+	guests   *guests
+	services *proc.Services
+	fdStore  *fdStore
 	// ready is called when the daemon reports that it has started.
 	ready   func()
 	manager serviceManager
@@ -96,6 +99,8 @@ func (c *conn) handle(ctx context.Context, r request) {
 		err = c.guests.resume(r.ID, r.Checked)
 	case opGuests:
 		a.Fenced, err = c.guests.describe()
+	case opServices:
+		a.Stopping = c.services.Set(r.Services)
 	case opStatus:
 		c.manager.status(r.Serving, r.Text)
 	case opExits:

@@ -32,6 +32,7 @@ const (
 	opPermit   op = "permit"
 	opResume   op = "resume"
 	opGuests   op = "guests"
+	opServices op = "services"
 )
 
 // request is one JSON line from the daemon. Each request gets exactly one response, but responses
@@ -50,6 +51,8 @@ type request struct {
 	// complete, and Text is the status line.
 	Serving bool   `json:"serving,omitempty"`
 	Text    string `json:"text,omitempty"`
+	// Services is the argument of Client.SetServices.
+	Services []proc.Service `json:"services,omitempty"`
 
 	// file is sent as ancillary data with the line.
 	file *os.File
@@ -80,6 +83,8 @@ type response struct {
 	Exits  []proc.Exit `json:"exits,omitempty"`
 	About  *About      `json:"about,omitempty"`
 	Fenced []Guest     `json:"fenced,omitempty"`
+	// Stopping is the result of Client.SetServices.
+	Stopping []string `json:"stopping,omitempty"`
 	// Next is when the supervisor must next enforce the fence. Every message carries it, so that the
 	// daemon can check on the supervisor at that time.
 	Next time.Duration `json:"next,omitempty"`
@@ -136,7 +141,7 @@ func parseRequest(line []byte) (request, error) {
 		return r, errors.New("start request does not specify a process")
 	}
 	switch r.Op {
-	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits, opPermit, opResume, opGuests:
+	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits, opPermit, opResume, opGuests, opServices:
 		return r, nil
 	}
 	return r, fmt.Errorf("unknown operation %q", r.Op)

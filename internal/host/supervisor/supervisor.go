@@ -61,7 +61,7 @@ const (
 	// These are the features that were added after the first release of the supervisor. The daemon
 	// needs the list because an upgrade replaces the daemon but leaves the old supervisor running.
 	featuresEnv       = "ARGON_GUARD_KNOWS"
-	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts,freeze"
+	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts,freeze,services"
 	// storedFilesEnv is the environment variable that lists the names of the files in the fd store,
 	// as a JSON array. The daemon inherits those files as consecutive descriptors after childFD.
 	storedFilesEnv = "ARGON_GUARD_KEPT"
@@ -90,6 +90,7 @@ func Run(ctx context.Context, o Options) error {
 	g := &supervisor{opts: o, thread: t, manager: serviceManager{o.Log}}
 	defer context.AfterFunc(ctx, g.manager.stopping)()
 	g.guests = newGuests(boottime.Now, timer, proc.Options{Thread: t, Tree: groups, File: g.fdStore.get, OnExit: g.exited, Log: o.Log})
+	g.services = proc.NewServices(t, guestEnv(os.Environ()), o.Log)
 	o.Log.Info("guest process control: " + groups.Describe())
 	var watching sync.WaitGroup
 	watching.Go(func() {
@@ -99,6 +100,7 @@ func Run(ctx context.Context, o Options) error {
 	})
 	err = g.runWithWatchdog(ctx)
 	g.guests.Close()
+	g.services.Close() // Services stop last, because the daemon and the guests may depend on them.
 	g.fdStore.close()
 	timer.close()
 	watching.Wait()
@@ -126,11 +128,12 @@ func (g *supervisor) runWithWatchdog(ctx context.Context) error {
 
 // supervisor holds the state of a running supervisor.
 type supervisor struct {
-	opts    Options
-	thread  *proc.Thread
-	guests  *guests
-	fdStore fdStore
-	manager serviceManager
+	opts     Options
+	thread   *proc.Thread
+	guests   *guests
+	services *proc.Services
+	fdStore  fdStore
+	manager  serviceManager
 
 	mu      sync.Mutex
 	current *conn
@@ -243,7 +246,7 @@ func (g *supervisor) runDaemon(ctx context.Context) error {
 		return errors.Join(fmt.Errorf("start daemon: %w", err), ours.Close())
 	}
 
-	c := &conn{nc: ours, guests: g.guests, fdStore: &g.fdStore, ready: g.ready, manager: g.manager}
+	c := &conn{nc: ours, guests: g.guests, services: g.services, fdStore: &g.fdStore, ready: g.ready, manager: g.manager}
 	g.mu.Lock()
 	g.current = c
 	g.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
@@ -37,10 +38,12 @@ func (s Servers) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 		return nil, err
 	}
 	switch {
+	case req.GetAttachOnly() && !ops.IsForwarded(ctx):
+		return nil, ops.Invalidf("attach_only is reserved for calls between servers")
+	case req.GetStore() != "":
+		return storeops.Stores{Parts: s.Parts}.AddDisk(ctx, req)
 	case !req.GetAttachOnly():
 		return addDisk(ctx, s.Parts, remote, req)
-	case !ops.IsForwarded(ctx):
-		return nil, ops.Invalidf("attach_only is reserved for calls between servers")
 	}
 	return attachDisk(ctx, s.Parts, remote, req)
 }

@@ -1,0 +1,296 @@
+// Package cephnode reconciles this server's Ceph daemons with the record of the deployed store. It
+// prepares their data, has the supervisor run them, and erases them when the record says so.
+//
+// A missing record never erases anything, because the catalog may have been restored from a backup.
+// Decisions about the Ceph cluster belong to package control/cephstore.
+package cephnode
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/cephstore"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
+	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
+)
+
+const (
+	// retryInterval is the longest time between two passes while a store is deployed.
+	retryInterval = 5 * time.Second
+	// stopInterval is the time between two checks whether a daemon has stopped.
+	stopInterval = 200 * time.Millisecond
+	passTimeout  = 5 * time.Minute
+)
+
+// Supervisor runs processes that outlive the daemon and are never fenced.
+type Supervisor interface {
+	// SetServices is like proc.Services.Set.
+	SetServices(ctx context.Context, desired []proc.Service) (stopping []string, err error)
+}
+
+// Clients provides access to a store by name.
+type Clients interface {
+	Client(ctx context.Context, name string) (*cephcli.Client, error)
+	Key(ctx context.Context, store *argonv1.Store) (string, error)
+}
+
+// Reconciler manages one server's Ceph daemons.
+type Reconciler struct {
+	ServerID string
+	// Dir holds a directory for each Ceph cluster, and RunDir the daemons' sockets.
+	Dir, RunDir string
+	Catalog     *catalog.Store
+	View        *catalog.View
+	Clients     Clients
+	Supervisor  Supervisor
+	Log         *slog.Logger
+
+	// located is set once the devices have been looked up since the daemon started.
+	located bool
+}
+
+// Run reconciles until ctx is done. Ceph's daemons keep running afterwards.
+func (r *Reconciler) Run(ctx context.Context) error {
+	for {
+		changed, st := r.View.ChangedAmong(catalog.KindStore), r.View.State()
+		err := r.reconcile(ctx, st)
+		if err != nil && ctx.Err() == nil {
+			r.Log.Warn("failed to reconcile Ceph daemons", "err", err)
+		}
+		var retry <-chan time.Time
+		if err != nil || st.DeployedStore() != nil {
+			retry = time.After(retryInterval)
+		}
+		select {
+		case <-changed:
+		case <-retry:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
+	ctx, cancel := context.WithTimeout(ctx, passTimeout)
+	defer cancel()
+	s, server := st.DeployedStore(), st.Servers.Get(r.ServerID)
+	if s == nil || server == nil {
+		return r.setServices(ctx, nil)
+	}
+	p := pass{Reconciler: r, store: s, node: deploy.Node{
+		Dir: filepath.Join(r.Dir, s.GetCeph().GetFsid()), RunDir: r.RunDir, FSID: s.GetCeph().GetFsid(), Monitors: s.GetCeph().GetMonitors(),
+		Address: server.GetAddress(), Location: cephstore.Location(st, s, server),
+	}}
+	if s.GetRemoving() {
+		return p.destroy(ctx)
+	}
+	var err error
+	if record.RunsCeph(s, r.ServerID) {
+		err = p.node.Configure()
+	}
+	// Prepared daemons start first, because preparing others needs a quorum of monitors.
+	if err := errors.Join(err, p.runDaemons(ctx)); err != nil {
+		return err
+	}
+	if m := record.MonitorOn(s, r.ServerID); m != nil {
+		err = p.reconcileMonitor(ctx, m)
+	}
+	for _, d := range record.OSDsOn(s, r.ServerID) {
+		err = errors.Join(err, p.reconcileDisk(ctx, d))
+	}
+	r.located = true
+	return err
+}
+
+// setServices returns once only the desired services run.
+func (r *Reconciler) setServices(ctx context.Context, desired []proc.Service) error {
+	for {
+		stopping, err := r.Supervisor.SetServices(ctx, desired)
+		if err != nil || len(stopping) == 0 {
+			return err
+		}
+		if err := backoff.Sleep(ctx, stopInterval); err != nil {
+			return fmt.Errorf("stop %s: %w", strings.Join(stopping, ", "), err)
+		}
+	}
+}
+
+// pass is one reconciliation against one version of the store's record.
+type pass struct {
+	*Reconciler
+	store *argonv1.Store
+	node  deploy.Node
+}
+
+// update changes the store's record. It does not contact the catalog if the record already matches.
+func (p pass) update(ctx context.Context, change func(*argonv1.Store)) error {
+	next := proto.CloneOf(p.store)
+	if change(next); proto.Equal(next, p.store) {
+		return nil
+	}
+	_, err := p.Catalog.ChangeStore(ctx, p.store.GetMeta().GetId(), change)
+	return err
+}
+
+// mayRun reports whether a prepared daemon should run. The first monitor and each OSD wait until the
+// catalog shows them as prepared, so that a daemon that has held data is never prepared again.
+func mayRun(d *argonv1.CephDeployment, daemon deploy.Daemon) bool {
+	for _, disk := range d.GetDisks() {
+		if record.OSDName(disk) == daemon.String() {
+			return disk.GetPhase() >= record.OSDActive && disk.GetPhase() <= record.OSDDrained
+		}
+	}
+	return d.GetBootstrapped() && !cephstore.Retired(d, daemon.ID)
+}
+
+// runDaemons starts and stops the prepared daemons, and deletes the data of retired monitors.
+func (p pass) runDaemons(ctx context.Context) error {
+	daemons, err := p.node.Daemons()
+	if err != nil {
+		return err
+	}
+	var desired []proc.Service
+	for _, d := range daemons {
+		if mayRun(p.store.GetDeployment(), d) {
+			desired = append(desired, p.node.Service(d))
+		}
+	}
+	if err := p.setServices(ctx, desired); err != nil {
+		return err
+	}
+	for _, d := range daemons {
+		if cephstore.Retired(p.store.GetDeployment(), d.ID) {
+			err = errors.Join(err, p.node.Remove(d))
+		}
+	}
+	return err
+}
+
+func (p pass) reconcileMonitor(ctx context.Context, m *argonv1.CephMonitor) (err error) {
+	switch d := p.store.GetDeployment(); {
+	case d.GetBootstrapped():
+		err = p.prepareMonitor(ctx, m.GetName())
+	case d.GetMonitors()[0] == m:
+		err = p.bootstrap(ctx, m.GetName())
+	}
+	return errors.Join(err, p.update(ctx, func(s *argonv1.Store) {
+		if current := record.MonitorOn(s, p.ServerID); current != nil {
+			current.Problem = problem(err)
+		}
+	}))
+}
+
+func (p pass) bootstrap(ctx context.Context, name string) error {
+	key, err := p.Clients.Key(ctx, p.store)
+	if err != nil {
+		return err
+	}
+	if err := p.node.Bootstrap(ctx, name, key); err != nil {
+		return err
+	}
+	return p.update(ctx, func(s *argonv1.Store) { s.Deployment.Bootstrapped = true })
+}
+
+func (p pass) prepareMonitor(ctx context.Context, name string) error {
+	c, err := p.Clients.Client(ctx, p.store.GetMeta().GetName())
+	if err != nil {
+		return err
+	}
+	for _, prepare := range []func(context.Context, *cephcli.Client, string) error{p.node.PrepareManager, p.node.PrepareMDS, p.node.PrepareMonitor} {
+		if err := prepare(ctx, c, name); err != nil {
+			return err
+		}
+	}
+	return p.runDaemons(ctx)
+}
+
+func (p pass) reconcileDisk(ctx context.Context, d *argonv1.CephDisk) (err error) {
+	switch phase := d.GetPhase(); {
+	case !p.store.GetDeployment().GetBootstrapped(), phase == record.OSDStopping:
+	case phase == record.OSDFormatting:
+		err = p.format(ctx, d)
+	case phase == record.OSDErasing:
+		err = p.erase(ctx, d)
+	case !p.node.Prepared(diskOf(d).Daemon()):
+		err = fmt.Errorf("the directory of %s is missing from %s", record.OSDName(d), p.node.Dir)
+	case !p.located || !d.GetUp() || d.GetProblem() != "":
+		err = p.node.Locate(diskOf(d))
+	}
+	return p.updateDisk(ctx, d, func(current *argonv1.CephDisk) { current.Problem = problem(err) })
+}
+
+// updateDisk changes a disk's entry, unless the disk has entered another phase.
+func (p pass) updateDisk(ctx context.Context, d *argonv1.CephDisk, change func(*argonv1.CephDisk)) error {
+	return p.update(ctx, func(s *argonv1.Store) {
+		for _, current := range s.GetDeployment().GetDisks() {
+			if current.GetUuid() == d.GetUuid() && current.GetPhase() == d.GetPhase() {
+				change(current)
+			}
+		}
+	})
+}
+
+func (p pass) format(ctx context.Context, d *argonv1.CephDisk) error {
+	c, err := p.Clients.Client(ctx, p.store.GetMeta().GetName())
+	if err != nil {
+		return err
+	}
+	if err := p.node.PrepareOSD(ctx, c, diskOf(d)); err != nil {
+		return err
+	}
+	return p.updateDisk(ctx, d, func(current *argonv1.CephDisk) { current.Phase, current.Problem = record.OSDActive, "" })
+}
+
+// erase releases the device of a stopped OSD, and deletes the disk's entry.
+func (p pass) erase(ctx context.Context, d *argonv1.CephDisk) error {
+	if err := errors.Join(diskOf(d).Erase(), p.node.Remove(diskOf(d).Daemon())); err != nil {
+		return err
+	}
+	return p.update(ctx, func(s *argonv1.Store) {
+		s.Deployment.Disks = slices.DeleteFunc(s.Deployment.Disks, func(other *argonv1.CephDisk) bool { return other.GetUuid() == d.GetUuid() })
+	})
+}
+
+// destroy removes this server's part of a store that is being removed.
+func (p pass) destroy(ctx context.Context) error {
+	if err := p.setServices(ctx, nil); err != nil {
+		return err
+	}
+	for _, d := range record.OSDsOn(p.store, p.ServerID) {
+		if err := p.erase(ctx, d); err != nil {
+			return err
+		}
+	}
+	if err := os.RemoveAll(p.node.Dir); err != nil {
+		return err
+	}
+	return p.update(ctx, func(s *argonv1.Store) {
+		record.DropCephServers(s.GetDeployment(), func(id string) bool { return id == p.ServerID })
+	})
+}
+
+func diskOf(d *argonv1.CephDisk) deploy.Disk {
+	return deploy.Disk{Number: d.GetOsd(), UUID: d.GetUuid(), Path: d.GetPath()}
+}
+
+func problem(err error) string {
+	if err == nil {
+		return ""
+	}
+	return reconcile.Sanitize(err.Error())
+}

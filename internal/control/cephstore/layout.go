@@ -1,0 +1,114 @@
+package cephstore
+
+import (
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
+)
+
+// bulkBytes is the raw capacity from which pools start with their full number of placement groups.
+const bulkBytes = 100 << 30
+
+// evacuates reports whether a disk's data should move to other disks.
+func evacuates(st *catalog.State, d *argonv1.CephDisk) bool {
+	server := st.Servers.Get(d.GetServerId())
+	return d.GetLeaving() || server == nil || server.GetDrain().GetEvacuate()
+}
+
+// DataServers returns the servers that have a disk that stays in the store.
+func DataServers(st *catalog.State, s *argonv1.Store) (servers []*argonv1.Server) {
+	for _, d := range s.GetDeployment().GetDisks() {
+		if server := st.Servers.Get(d.GetServerId()); !evacuates(st, d) && !slices.Contains(servers, server) {
+			servers = append(servers, server)
+		}
+	}
+	return servers
+}
+
+// zoneAt returns the first levels of a server's zone, joined by a character that CRUSH allows.
+func zoneAt(s *argonv1.Server, depth int) string {
+	levels := strings.Split(s.GetZone(), "/")
+	return strings.Join(levels[:min(depth, len(levels))], ".")
+}
+
+// zoneDepth returns the outermost level of nested zones that has a zone for each replica, or 0 if
+// there is none. A server without a zone counts as a zone of its own.
+func zoneDepth(st *catalog.State, s *argonv1.Store) int {
+	servers, deepest := DataServers(st, s), 0
+	for _, server := range servers {
+		if zone := server.GetZone(); zone != "" {
+			deepest = max(deepest, strings.Count(zone, "/")+1)
+		}
+	}
+	for depth := 1; depth <= deepest; depth++ {
+		zones := map[string]bool{}
+		for _, server := range servers {
+			zones[locationAt(server, depth).Zone] = true
+		}
+		if len(zones) >= int(s.GetDeployment().GetReplicas()) {
+			return depth
+		}
+	}
+	return 0
+}
+
+func locationAt(s *argonv1.Server, depth int) deploy.Location {
+	return deploy.LocationOf(s.GetMeta().GetName(), zoneAt(s, depth))
+}
+
+// Location returns a server's position in a store's CRUSH hierarchy.
+func Location(st *catalog.State, s *argonv1.Store, server *argonv1.Server) deploy.Location {
+	return locationAt(server, zoneDepth(st, s))
+}
+
+// Layout returns the desired distribution of a deployed store's data.
+func Layout(st *catalog.State, s *argonv1.Store) deploy.Layout {
+	var capacity uint64
+	for _, d := range s.GetDeployment().GetDisks() {
+		capacity += d.GetSizeBytes()
+	}
+	layout := deploy.Layout{Replicas: s.GetDeployment().GetReplicas(), FailureDomain: "host", Bulk: capacity >= bulkBytes}
+	if zoneDepth(st, s) > 0 {
+		layout.FailureDomain = "zone"
+	}
+	return layout
+}
+
+// diskStep is the next step in a disk's life cycle.
+type diskStep struct {
+	// ifSafe makes the step wait until Ceph reports that the OSD is safe to destroy.
+	ifSafe bool
+	// verb is the "ceph osd" subcommand to run, if any.
+	verb string
+	// phase is the phase to record afterwards, if any.
+	phase argonv1.CephDiskPhase
+}
+
+// planDisk decides the leader's next step for a disk. The evacuation of a server is reversible, so
+// it stops at OSDDrained.
+func planDisk(st *catalog.State, d *argonv1.CephDisk, osd deploy.OSDState) diskStep {
+	remove := d.GetLeaving() || !st.Servers.Has(d.GetServerId())
+	switch phase := d.GetPhase(); {
+	case phase == record.OSDFormatting && remove:
+		return diskStep{phase: record.OSDStopping}
+	case phase == record.OSDActive && evacuates(st, d):
+		return diskStep{phase: record.OSDDraining}
+	case (phase == record.OSDDraining || phase == record.OSDDrained) && !evacuates(st, d):
+		return diskStep{verb: "in", phase: record.OSDActive}
+	case (phase == record.OSDDraining || phase == record.OSDDrained) && osd.In:
+		return diskStep{verb: "out", phase: record.OSDDraining}
+	case phase == record.OSDDraining:
+		return diskStep{ifSafe: true, phase: record.OSDDrained}
+	case phase == record.OSDDrained && remove:
+		return diskStep{ifSafe: true, phase: record.OSDStopping}
+	case phase == record.OSDStopping && !osd.Exists:
+		return diskStep{phase: record.OSDErasing}
+	case phase == record.OSDStopping && !osd.Up:
+		return diskStep{ifSafe: true, verb: "purge", phase: record.OSDErasing}
+	}
+	return diskStep{}
+}

@@ -1,0 +1,207 @@
+// Package storeops implements the operations on Ceph stores and their disks. It validates requests and
+// records the desired state. Packages control/cephstore and agent/cephnode carry out the changes.
+package storeops
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/cephstore"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// Stores implements the operations on stores.
+type Stores struct {
+	Parts *ops.Parts
+}
+
+func subject(name string) ops.Resource { return ops.Resource{Kind: catalog.KindStore, Name: name} }
+
+// ListStores returns one page of stores.
+func (s Stores) ListStores(ctx context.Context, req *argonv1.ListStoresRequest) (*argonv1.ListStoresResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := ops.Page(req, ops.ByNames(&st.Stores, req.GetNamePrefix()), func(*argonv1.Store) bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListStoresResponse{Stores: ops.MapViews(st, list, view), NextPageToken: next}, nil
+}
+
+// GetStore returns one store.
+func (s Stores) GetStore(ctx context.Context, req *argonv1.GetStoreRequest) (*argonv1.GetStoreResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	store, ok := ops.ByName(&st.Stores, req.GetName())
+	if !ok {
+		return nil, ops.NotFound(catalog.KindStore, req.GetName())
+	}
+	return &argonv1.GetStoreResponse{Store: view(st, store)}, nil
+}
+
+func view(st *catalog.State, s *argonv1.Store) *argonv1.StoreView {
+	name, d := s.GetMeta().GetName(), s.GetDeployment()
+	v := &argonv1.StoreView{
+		Store: s, Spec: &argonv1.StoreSpec{Type: s.GetType(), Replicas: d.GetReplicas()}, IsDefault: st.Cluster.GetSettings().GetDefaultStore() == name,
+		Volumes: uint32(len(slices.Collect(st.VolumesIn(name)))), Shares: uint32(len(slices.Collect(st.SharesIn(name)))),
+	}
+	if d == nil {
+		v.Spec.External = s.GetCeph()
+		return v
+	}
+	v.FailureDomain, v.ServerNames = cephstore.Layout(st, s).FailureDomain, map[string]string{}
+	for _, m := range d.GetMonitors() {
+		v.ServerNames[m.GetServerId()] = ops.ServerName(st, m.GetServerId())
+	}
+	for _, disk := range d.GetDisks() {
+		server := ops.ServerName(st, disk.GetServerId())
+		if v.ServerNames[disk.GetServerId()] = server; !disk.GetLeaving() {
+			v.Spec.Disks = append(v.Spec.Disks, server+":"+disk.GetPath())
+		}
+	}
+	return v
+}
+
+// editable returns a copy of the named store's record, unless the store is being removed.
+func editable(st *catalog.State, name string) (*argonv1.Store, error) {
+	store, ok := ops.ByName(&st.Stores, name)
+	if !ok {
+		return nil, ops.NotFound(catalog.KindStore, name)
+	}
+	if store.GetRemoving() {
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", subject(name))
+	}
+	return proto.CloneOf(store), nil
+}
+
+// CheckDefault returns an error unless the named store can be the cluster's default store.
+func CheckDefault(st *catalog.State, name string) error {
+	if name == "local" {
+		return ops.Invalidf("the store local cannot be the default, because its volumes cannot fail over")
+	}
+	_, err := editable(st, name)
+	return err
+}
+
+// change updates a store's record.
+func (s Stores) change(ctx context.Context, name string, edit func(*catalog.State, *catalog.Txn, *argonv1.Store) error) (*argonv1.StoreView, error) {
+	var next *argonv1.Store
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		if next, err = editable(st, name); err != nil {
+			return err
+		}
+		if err := edit(st, txn, next); err != nil {
+			return err
+		}
+		s.Parts.SetChangedBy(ctx, st, next.GetMeta())
+		txn.Put(next)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return view(st, cmp.Or(st.Stores.Get(next.GetMeta().GetId()), next)), nil
+}
+
+// SetStore changes the number of replicas of a deployed store, or the connection to an external one.
+func (s Stores) SetStore(ctx context.Context, req *argonv1.SetStoreRequest) (*argonv1.SetStoreResponse, error) {
+	current, err := s.GetStore(ctx, &argonv1.GetStoreRequest{Name: req.GetName()})
+	if err != nil {
+		return nil, err
+	}
+	old := current.GetStore().GetStore()
+	switch deployed := old.GetDeployment() != nil; {
+	case deployed && req.GetMonitors()+req.GetUser()+req.GetKey() != "":
+		return nil, ops.Invalidf("%s is deployed by Argon, which manages its monitors and its key", subject(req.GetName()))
+	case !deployed && req.GetReplicas() != 0:
+		return nil, externalReplicasError(req.GetName())
+	case !deployed:
+		return s.reconnect(ctx, old, req)
+	}
+	v, err := s.change(ctx, req.GetName(), func(st *catalog.State, _ *catalog.Txn, next *argonv1.Store) error {
+		if next.GetMeta().GetId() != old.GetMeta().GetId() {
+			return changedError(req.GetName())
+		}
+		next.Deployment.Replicas = cmp.Or(req.GetReplicas(), next.GetDeployment().GetReplicas())
+		return cmp.Or(ops.CheckRevision(catalog.KindStore, next.GetMeta(), req), CheckReplicas(st, next))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetStoreResponse{Store: v, Warnings: redundancyWarnings(v.GetStore())}, nil
+}
+
+func changedError(name string) error {
+	return ops.Errorf(ops.ReasonConflict, "%s was changed by another request: try again", subject(name))
+}
+
+// RemoveStore removes an unused store, and returns once its record is gone.
+func (s Stores) RemoveStore(ctx context.Context, req *argonv1.RemoveStoreRequest) (*argonv1.RemoveStoreResponse, error) {
+	var id string
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		old, ok := ops.ByName(&st.Stores, req.GetName())
+		if !ok {
+			return ops.NotFound(catalog.KindStore, req.GetName())
+		}
+		if err := cmp.Or(ops.CheckRevision(catalog.KindStore, old.GetMeta(), req), checkRemovable(st, old, req.GetForce())); err != nil {
+			return err
+		}
+		next := proto.CloneOf(old)
+		id, next.Removing = next.GetMeta().GetId(), true
+		if d := next.GetDeployment(); d != nil {
+			record.DropCephServers(d, func(serverID string) bool { return !st.Leases.Has(serverID) })
+		}
+		txn.Put(next)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if _, err := s.Parts.Await(ctx, func(st *catalog.State) bool { return !st.Stores.Has(id) }); err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveStoreResponse{}, nil
+}
+
+func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
+	name := s.GetMeta().GetName()
+	var volumes, shares, down []string
+	for _, v := range ops.SortByName(st.VolumesIn(name)) {
+		if !force || !v.GetRemoving() {
+			volumes = append(volumes, v.GetMeta().GetName())
+		}
+	}
+	for _, share := range ops.SortByName(st.SharesIn(name)) {
+		if !force || !share.GetRemoving() {
+			shares = append(shares, share.GetMeta().GetName())
+		}
+	}
+	for id, server := range st.Servers.All() {
+		if !force && record.RunsCeph(s, id) && !st.Leases.Has(id) {
+			down = append(down, server.GetMeta().GetName())
+		}
+	}
+	switch {
+	case st.Cluster.GetSettings().GetDefaultStore() == name:
+		return ops.Errorf(ops.ReasonInUse, "%s is the cluster's default store: choose another default first", subject(name))
+	case len(shares) > 0:
+		return ops.Errorf(ops.ReasonInUse, "%s holds %s: remove its shares first", subject(name), describe.Names("share", shares))
+	case len(volumes) > 0:
+		return ops.Errorf(ops.ReasonInUse, "%s holds %s: move or remove its volumes first", subject(name), describe.Names("volume", volumes))
+	case len(down) > 0:
+		return ops.Errorf(ops.ReasonServerDown, "%s cannot be erased from servers that are down (%s): start them, or skip them with --force", subject(name), strings.Join(down, ", "))
+	}
+	return nil
+}

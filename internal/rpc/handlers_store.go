@@ -1,0 +1,33 @@
+package rpc
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops/storeops"
+)
+
+// storeHandler implements argonv1connect.StoreServiceHandler.
+type storeHandler struct{ api *API }
+
+func (h storeHandler) CreateStore(ctx context.Context, req *connect.Request[argonv1.CreateStoreRequest]) (*connect.Response[argonv1.CreateStoreResponse], error) {
+	return unary(ctx, req, h.api.stores, storeops.Stores.CreateStore)
+}
+
+func (h storeHandler) ListStores(ctx context.Context, req *connect.Request[argonv1.ListStoresRequest]) (*connect.Response[argonv1.ListStoresResponse], error) {
+	return unary(ctx, req, h.api.stores, storeops.Stores.ListStores)
+}
+
+func (h storeHandler) GetStore(ctx context.Context, req *connect.Request[argonv1.GetStoreRequest]) (*connect.Response[argonv1.GetStoreResponse], error) {
+	return unary(ctx, req, h.api.stores, storeops.Stores.GetStore)
+}
+
+func (h storeHandler) SetStore(ctx context.Context, req *connect.Request[argonv1.SetStoreRequest]) (*connect.Response[argonv1.SetStoreResponse], error) {
+	return unary(ctx, req, h.api.stores, storeops.Stores.SetStore)
+}
+
+func (h storeHandler) RemoveStore(ctx context.Context, req *connect.Request[argonv1.RemoveStoreRequest]) (*connect.Response[argonv1.RemoveStoreResponse], error) {
+	return unary(ctx, req, h.api.stores, storeops.Stores.RemoveStore)
+}
