@@ -52,6 +52,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/publish"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/rpc/backend"
+	"github.com/argon-cluster/argon/internal/share/cephmount"
 	"github.com/argon-cluster/argon/internal/share/fileserver"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -277,6 +278,8 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
 			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.CheckSupported() == nil)
 			record.SetCapability(observed, record.CapTPM, tpm.Available())
+			record.SetCapability(observed, record.CapCephFSClient, cephmount.Available())
+			record.SetCapability(observed, record.CapCephFSGateway, fileserver.CephAvailable())
 			record.SetCapability(observed, record.CapNFSServer, fileserver.Available())
 			record.SetCapability(observed, record.CapNFSClient, hasNFSClient())
 			return observed, errors.Join(err, busyErr)

@@ -3,15 +3,15 @@ package daemon
 import (
 	"context"
 
+	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/helpers"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/share/hostmount"
 )
 
 // This file constructs the components that run app instances.
@@ -39,16 +39,16 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 		return nil, nil, err
 	}
 	return containerdriver.New(containerdriver.Options{
-		Runner: s.runner, Engine: engine,
+		Runner: s.runner, Engine: engine, ServerMounts: &hostmount.Table{Dir: s.paths.serverMounts()}, Log: s.Log,
 		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
 			return m.appImages.Unpacked(ctx, m.images, id)
 		},
 		Serve: func(ctx context.Context, guestID string) (containerdriver.Service, error) {
 			return m.apps.ServeInstance(ctx, s.paths.machine(guestID), machine.MachineOf(guestID))
 		},
-		Shares: func(guestID string) ([]share.Mount, error) {
+		Shares: func(ctx context.Context, guestID string, to *container.Spec) error {
 			st := m.view.State()
-			return shares.Mounts(st, st.Machines.Get(machine.MachineOf(guestID)))
+			return app.AddShares(ctx, st, m.ceph, st.Machines.Get(machine.MachineOf(guestID)), to)
 		},
 		Secrets: func(ctx context.Context, guestID string, to *container.Spec) error {
 			resolved, err := m.secrets.Resolve(ctx, m.view.State().Machines.Get(machine.MachineOf(guestID)))

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/keyrotation"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/control/subvolumes"
 )
 
 // runMember runs the components of a cluster member, and stops them in dependency order. The agent
@@ -148,6 +149,9 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	defer s.metrics.RegisterLeader(func() int { return len(clusterops.Warnings(ctx, s.Parts())) }, links.Unreachable)()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return links.Run(ctx) })
+	g.Go(func() error {
+		return subvolumes.Leader{Store: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Log: s.Log}.Run(ctx)
+	})
 	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
 	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })

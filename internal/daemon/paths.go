@@ -33,6 +33,7 @@ func (p paths) cephClients() string  { return filepath.Join(p.runDir, "ceph-clie
 func (p paths) images() string       { return filepath.Join(p.dir, "images") }
 func (p paths) volumes() string      { return filepath.Join(p.dir, "volumes") }
 func (p paths) local() string        { return filepath.Join(p.volumes(), localDir) }
+func (p paths) serverMounts() string { return filepath.Join(p.runDir, "mounts") }
 func (p paths) spool() string        { return filepath.Join(p.dir, "spool") }
 func (p paths) kernel() string       { return filepath.Join(p.dir, "kernel") }
 func (p paths) apps() string         { return filepath.Join(p.dir, "apps") }

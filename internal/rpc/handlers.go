@@ -625,22 +625,6 @@ func (h volumeHandler) ImportVolume(ctx context.Context, stream *connect.BidiStr
 // shareHandler implements argonv1connect.ShareServiceHandler.
 type shareHandler struct{ api *API }
 
-func (shareHandler) CreateShareSnapshot(context.Context, *connect.Request[argonv1.CreateShareSnapshotRequest]) (*connect.Response[argonv1.CreateShareSnapshotResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, nil)
-}
-
-func (shareHandler) RemoveShareSnapshot(context.Context, *connect.Request[argonv1.RemoveShareSnapshotRequest]) (*connect.Response[argonv1.RemoveShareSnapshotResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, nil)
-}
-
-func (shareHandler) MountShare(context.Context, *connect.Request[argonv1.MountShareRequest]) (*connect.Response[argonv1.MountShareResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, nil)
-}
-
-func (shareHandler) UnmountShare(context.Context, *connect.Request[argonv1.UnmountShareRequest]) (*connect.Response[argonv1.UnmountShareResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, nil)
-}
-
 func (h shareHandler) CreateShare(ctx context.Context, req *connect.Request[argonv1.CreateShareRequest]) (*connect.Response[argonv1.CreateShareResponse], error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.CreateShare)
 }
@@ -655,6 +639,22 @@ func (h shareHandler) GetShare(ctx context.Context, req *connect.Request[argonv1
 
 func (h shareHandler) SetShare(ctx context.Context, req *connect.Request[argonv1.SetShareRequest]) (*connect.Response[argonv1.SetShareResponse], error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.SetShare)
+}
+
+func (h shareHandler) CreateShareSnapshot(ctx context.Context, req *connect.Request[argonv1.CreateShareSnapshotRequest]) (*connect.Response[argonv1.CreateShareSnapshotResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.CreateShareSnapshot)
+}
+
+func (h shareHandler) RemoveShareSnapshot(ctx context.Context, req *connect.Request[argonv1.RemoveShareSnapshotRequest]) (*connect.Response[argonv1.RemoveShareSnapshotResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.RemoveShareSnapshot)
+}
+
+func (h shareHandler) MountShare(ctx context.Context, req *connect.Request[argonv1.MountShareRequest]) (*connect.Response[argonv1.MountShareResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.MountShare)
+}
+
+func (h shareHandler) UnmountShare(ctx context.Context, req *connect.Request[argonv1.UnmountShareRequest]) (*connect.Response[argonv1.UnmountShareResponse], error) {
+	return unary(ctx, req, h.api.shares, shareops.Shares.UnmountShare)
 }
 
 func (h shareHandler) RemoveShare(ctx context.Context, req *connect.Request[argonv1.RemoveShareRequest]) (*connect.Response[argonv1.RemoveShareResponse], error) {

@@ -26,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
+	"github.com/argon-cluster/argon/internal/share"
 )
 
 // Options configures Services.
@@ -102,6 +103,12 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	}
 	if record.IsFileServer(c.GetSpec()) {
 		if err := s.addFileServerServices(&service, sockets, c); err != nil {
+			return containerdriver.Service{}, err
+		}
+	}
+	if at := record.ServerMount(c.GetSpec()); at != nil {
+		service.ServerMount, service.Command = at.GetPath(), []string{share.BinaryPath, "share", "hold"}
+		if err := mountArgon(&service, share.BinaryPath); err != nil {
 			return containerdriver.Service{}, err
 		}
 	}

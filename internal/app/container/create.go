@@ -36,8 +36,8 @@ type SetupResponse struct {
 	// runs as.
 	PID  int        `json:"pid,omitempty"`
 	User specs.User `json:"user,omitzero"`
-	// ServesVolumes is true if the helper keeps serving the container's volumes until the
-	// connection is closed.
+	// ServesVolumes is true if the helper keeps serving the container's volumes or CephFS mounts until
+	// the connection is closed.
 	ServesVolumes bool `json:"stays,omitempty"`
 }
 

@@ -33,5 +33,16 @@ func (s *Spec) setDefaults() {
 func (s *Spec) cgroupLimits() cgroup.Limits {
 	l := s.Limits
 	l.Pids = s.PidsLimit + helperTasks + volumeTasks*uint32(len(s.Mounts))
+	for _, m := range s.Shares {
+		if m.Ceph == nil || !m.Ceph.FUSE {
+			continue
+		}
+		if l.Pids += cephFUSETasks; l.MemoryBytes != 0 {
+			l.MemoryBytes += cephFUSEMemory
+		}
+	}
 	return l
 }
+
+// A ceph-fuse process runs in the container's cgroup, and each raises the limits by these amounts.
+const cephFUSETasks, cephFUSEMemory = 128, 256 << 20

@@ -59,10 +59,13 @@ type Spec struct {
 	Terminal bool `json:"terminal,omitempty"`
 	// StopSignal is the signal that asks the container to exit. It defaults to SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty"`
-	// Shares are mounted with the kernel's NFS client, so Connect must give the container a network.
-	// NFS does not support ID-mapped mounts. The users of a container with shares therefore have the
+	// Shares are mounted from CephFS, or over NFS in the network that Connect sets up. Neither NFS nor
+	// ceph-fuse supports ID-mapped mounts. The users of a container with shares therefore have the
 	// same IDs on the host, although their capabilities still apply only inside the container.
 	Shares []share.Mount `json:"shares,omitempty"`
+	// StorageNetwork is the path of the network namespace from which Ceph is reached. It must be set
+	// if a share has Mount.Ceph set. The container's own processes cannot use that namespace.
+	StorageNetwork string `json:"storage_network,omitempty"`
 	// FileServer runs the container without a user namespace, and with the capabilities and the
 	// block devices that an NFS server needs. It must be set only for trusted programs.
 	FileServer bool `json:"file_server,omitempty"`

@@ -11,15 +11,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"path/filepath"
 	"slices"
+	"sync"
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/share/hostmount"
 )
 
 // Options configures a Hypervisor.
@@ -33,8 +35,11 @@ type Options struct {
 	Serve func(ctx context.Context, guestID string) (Service, error)
 	// Secrets adds a starting guest's secret environment variables and files to its spec.
 	Secrets func(ctx context.Context, guestID string, to *container.Spec) error
-	// Shares returns the shares that a starting guest mounts.
-	Shares func(guestID string) ([]share.Mount, error)
+	// Shares adds the shares that a starting guest mounts to its spec.
+	Shares func(ctx context.Context, guestID string, to *container.Spec) error
+	// ServerMounts holds the mounts that Service.ServerMount requests.
+	ServerMounts *hostmount.Table
+	Log          *slog.Logger
 }
 
 // Service describes the cluster services of one guest.
@@ -48,11 +53,13 @@ type Service struct {
 	Environment []string
 	// Ports maps the guest's loopback ports to the sockets in Dir that they forward to.
 	Ports map[uint16]string
-	// FileServer is true if the guest is the file server of a share. Such a guest runs Command, and
-	// never a command from its spec.
+	// FileServer is true if the guest is the file server of a share.
 	FileServer bool
-	Command    []string
-	Stop       func()
+	// ServerMount, if set, is the path on the server at which the guest's only share is mounted too.
+	ServerMount string
+	// Command, if set, replaces the command in the guest's spec.
+	Command []string
+	Stop    func()
 }
 
 // Hypervisor implements hypervisor.Hypervisor for containers.
@@ -96,7 +103,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	if err := h.opts.Secrets(ctx, s.ID, &spec); err != nil {
 		return nil, err
 	}
-	if spec.Shares, err = h.opts.Shares(s.ID); err != nil {
+	if err := h.opts.Shares(ctx, s.ID, &spec); err != nil {
 		return nil, err
 	}
 	var held *namespaces
@@ -107,7 +114,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 		for _, n := range s.Networks {
 			err = errors.Join(err, attachNIC(pid, n))
 		}
-		if err == nil && len(spec.Shares) > 0 {
+		if err == nil && len(spec.Shares) > 0 && !spec.FileServer {
 			err = held.restrictToRoot()
 		}
 		return err
@@ -117,8 +124,12 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 		held.release()
 		return nil, err
 	}
+	err = h.mountOnServer(c, service.ServerMount)
 	g := h.guest(c, service, held)
-	if err := c.Start(ctx); err != nil {
+	if err == nil {
+		err = c.Start(ctx)
+	}
+	if err != nil {
 		return nil, errors.Join(err, g.Kill(context.WithoutCancel(ctx)))
 	}
 	return g, nil
@@ -130,7 +141,13 @@ func (h *Hypervisor) guest(c *container.Container, s Service, held *namespaces) 
 	done := make(chan struct{})
 	go func() { // This goroutine ends with the container, and Done waits for it.
 		defer close(done)
-		held.releaseAfter(c.Done())
+		var mounted sync.WaitGroup
+		if s.ServerMount != "" {
+			mounted.Go(func() { h.keepOnServer(c, s.ServerMount) })
+		}
+		held.awaitExit(c.Done())
+		mounted.Wait()
+		held.release()
 	}()
 	return &guest{c, h, done}
 }
@@ -159,7 +176,7 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	if h := s.Container.Health; h != nil {
 		is.Health = &container.Health{HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Interval}
 	}
-	if service.FileServer {
+	if service.Command != nil {
 		is.Args = service.Command
 	}
 	is.Files = resolverFiles(s)
@@ -217,9 +234,13 @@ func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, er
 
 // List implements hypervisor.Hypervisor.
 func (h *Hypervisor) List(ctx context.Context) (ids []string, err error) {
+	mounted := h.opts.ServerMounts.IDs() // read first, so that a starting container is not an orphan
 	list, err := h.opts.Runner.List(ctx)
 	for _, r := range list {
 		ids = append(ids, r.ID)
+	}
+	if err == nil {
+		h.unmountOrphans(mounted, ids)
 	}
 	return ids, err
 }

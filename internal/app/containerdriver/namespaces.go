@@ -34,13 +34,12 @@ func openNamespaces(pid int, hasShares bool) (_ *namespaces, err error) {
 	return s, nil
 }
 
-// releaseAfter waits until done is closed, and then calls release.
-func (s *namespaces) releaseAfter(done <-chan struct{}) {
+// awaitExit waits until done is closed, and keeps a dead share from delaying that.
+func (s *namespaces) awaitExit(done <-chan struct{}) {
 	if s != nil && s.mounts != nil {
 		s.abortOnceKilled(done)
 	}
 	<-done
-	s.release()
 }
 
 // release unmounts the shares of a container that has exited, and deletes its NICs. Closing TCP

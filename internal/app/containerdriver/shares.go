@@ -1,15 +1,14 @@
 package containerdriver
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/nsenter"
 	"github.com/argon-cluster/argon/internal/share/firewall"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
@@ -50,38 +49,20 @@ func (s *namespaces) abortOnceKilled(done <-chan struct{}) {
 		case <-tick.C:
 		}
 		if _, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", s.pid)); err != nil {
-			onDisposableThread(s.abort)
+			_ = nsenter.Do(s.mounts, abortShares) // repeated until the container is gone
 		}
 	}
 }
 
-// abort enters the shim's mount namespace, which it cannot leave, and aborts every share's
-// requests. It ignores errors, because the caller repeats it until the container is gone.
-func (s *namespaces) abort() {
-	if unix.Unshare(unix.CLONE_FS) != nil || unix.Setns(int(s.mounts.Fd()), unix.CLONE_NEWNS) != nil {
-		return
-	}
-	entries, _ := os.ReadDir(container.SharesDir)
+// abortShares aborts the requests of every share in a shim's mount namespace.
+func abortShares() error {
+	entries, err := os.ReadDir(container.SharesDir)
 	for _, e := range entries {
-		_ = nfsmount.Abort(filepath.Join(container.SharesDir, e.Name()))
-	}
-}
-
-// onDisposableThread calls f on a thread that exits afterwards. It avoids the main thread, which
-// never exits.
-func onDisposableThread(f func()) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		runtime.LockOSThread() // the runtime ends a thread whose goroutine exits while locked
-		if unix.Gettid() != unix.Getpid() {
-			f()
-			return
+		if e.IsDir() {
+			err = errors.Join(err, nfsmount.Abort(filepath.Join(container.SharesDir, e.Name())))
 		}
-		defer runtime.UnlockOSThread()
-		onDisposableThread(f)
-	}()
-	<-done
+	}
+	return err
 }
 
 // unmountShares drops the last reference to the mounts of a container that has exited.

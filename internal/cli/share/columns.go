@@ -40,15 +40,24 @@ var columns = []column{
 	}},
 }
 
+var snapshotsColumn = text("snapshots", func(v *argonv1.ShareView) string { return strings.Join(v.GetSnapshots(), ", ") })
+
 // details are the additional fields of "argon share show".
 var details = []column{
 	text("network", (*argonv1.ShareView).GetNetwork),
+	text("store", func(v *argonv1.ShareView) string { return v.GetSpec().GetStore() }),
+	text("subvolume", func(v *argonv1.ShareView) string { return v.GetSubvolume().GetPath() }),
 	text("volume", (*argonv1.ShareView).GetVolume),
-	{Name: "replicas", Value: func(v *argonv1.ShareView) output.Cell { return output.Number(v.GetSpec().GetReplicas()) }},
+	{Name: "replicas", Value: func(v *argonv1.ShareView) output.Cell {
+		if v.GetSubvolume() != nil {
+			return output.Plain("")
+		}
+		return output.Number(v.GetSpec().GetReplicas())
+	}},
 	text("memory", func(v *argonv1.ShareView) string { return output.Bytes(v.GetSpec().GetMemoryBytes()) }),
 	text("root squash", func(v *argonv1.ShareView) string { return strconv.FormatBool(v.GetSpec().GetExport().GetRootSquash()) }),
 	text("read-only", func(v *argonv1.ShareView) string { return strconv.FormatBool(v.GetSpec().GetExport().GetReadOnly()) }),
-	text("workloads", func(v *argonv1.ShareView) string { return strings.Join(v.GetUsers(), ", ") }),
+	text("used by", func(v *argonv1.ShareView) string { return strings.Join(v.GetUsers(), ", ") }),
 	text("allowed", func(v *argonv1.ShareView) string {
 		var all []string
 		for _, g := range v.GetSpec().GetExport().GetAllow() {
@@ -60,7 +69,7 @@ var details = []column{
 		}
 		return strings.Join(all, ", ")
 	}),
-	text("snapshots", func(v *argonv1.ShareView) string { return strings.Join(v.GetSnapshots(), ", ") }),
+	snapshotsColumn,
 	text("labels", func(v *argonv1.ShareView) string { return output.Labels(v.GetMeta().GetLabels()) }),
 	{Name: "deletion protection", Value: func(v *argonv1.ShareView) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
 	text("fstab", func(v *argonv1.ShareView) string { return fstabEntry(v, v.GetAddresses()) }),

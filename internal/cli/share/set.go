@@ -94,9 +94,12 @@ func resizeCommand(sess *session.Session) *cobra.Command {
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		cliflag.PrintSizeNote(sess, "SIZE", size)
-		res, err := client.Call(ctx, c.Shares.SetShare, &argonv1.SetShareRequest{Name: args[0], Spec: &argonv1.ShareSpec{SizeBytes: size.Bytes}})
+		res, err := session.CallWithProgress(ctx, sess, "resizing share "+args[0], c.Shares.SetShare, &argonv1.SetShareRequest{Name: args[0], Spec: &argonv1.ShareSpec{SizeBytes: size.Bytes}})
 		if err != nil {
 			return err
+		}
+		if res.GetShare().GetSubvolume() != nil {
+			return printShare(ctx, sess, c, args[0], *f)
 		}
 		// The controller grows the volume. This call waits for that, and reports a failure.
 		resize := &argonv1.ResizeVolumeRequest{Name: res.GetShare().GetVolume(), SizeBytes: size.Bytes}

@@ -21,7 +21,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/cli/snapshot"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/fileserver"
 )
@@ -33,7 +32,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon app run web --image nginx --instances 3 --share home:/var/www
   argon machine create dev --image debian --share home:/mnt/home`,
 		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), resizeCommand(sess), snapshotCommand(sess),
-		allowCommand(sess), denyCommand(sess), removeCommand(sess), serveCommand(sess))
+		allowCommand(sess), denyCommand(sess), mountCommand(sess), unmountCommand(sess), removeCommand(sess), serveCommand(sess), holdCommand())
 	cmd.Long = `A share is a replicated file system that many apps and machines can mount at
 once, over NFS. If its server fails, the share restarts on another server at the
 same address, and its clients continue after a pause.
@@ -55,6 +54,9 @@ func createCommand(sess *session.Session) *cobra.Command {
 serves it. No client has access until a workload mounts the share with --share,
 or "argon share allow" grants it.
 
+In a Ceph store, the share is a CephFS subvolume instead. Apps and servers mount
+it directly, and only machines and outside hosts use its file server.
+
 With --snapshot, the share is a clone of another share's snapshot. Add
 --read-only to browse the snapshot or to restore single files from it.`,
 		Example: `  argon share create home --size 100GiB --replicas 3
@@ -67,6 +69,7 @@ With --snapshot, the share is a clone of another share's snapshot. Add
 	flags.Uint32Var(&spec.Replicas, "replicas", 0, "store `N` replicas of the share: 1, 2 or 3 (default 2)")
 	flags.StringVar(&spec.NetworkId, "network", "", "`NETWORK` in which the share has its address (default: the network \"default\")")
 	flags.Var(&memory, "memory", "memory limit of the file server, including its page cache (default 512MiB)")
+	flags.StringVar(&spec.Store, "store", "", "`STORE` for the files: mirror or a Ceph store (default: the cluster's default store)")
 	flags.StringVar(&from, "snapshot", "", "clone the snapshot `SHARE/SNAPSHOT`")
 	addExportFlags(cmd, spec.GetExport())
 	cliflag.AddLabels(cmd, &req.Labels)
@@ -149,21 +152,32 @@ func showCommand(sess *session.Session) *cobra.Command {
 }
 
 func snapshotCommand(sess *session.Session) *cobra.Command {
+	var remove bool
 	cmd := &cobra.Command{
-		Use: "snapshot NAME SNAPSHOT", Short: "Take a snapshot of a share",
-		Long: `Takes a crash-consistent snapshot of the share's volume. It contains all data
+		Use: "snapshot NAME SNAPSHOT", Short: "Take or remove a snapshot of a share",
+		Long: `Takes a crash-consistent snapshot of a share. It contains all data
 that clients had synced or closed. Browse it by cloning it with "argon share
-create --snapshot". List or remove it with "argon snapshot".`,
-		Example: "  argon share snapshot home monday",
+create --snapshot". In a Ceph store, it is also in the share's .snap directory.`,
+		Example: "  argon share snapshot home monday\n  argon share snapshot home monday --remove",
 		Args:    command.Takes("NAME", "SNAPSHOT"), ValidArgsFunction: completion.Args(sess, names),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		v, err := get(ctx, c, args[0])
+	cmd.Flags().BoolVar(&remove, "remove", false, "remove the snapshot instead of taking it")
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
+		name, snapshot := args[0], args[1]
+		if remove {
+			_, err = session.CallWithProgress(ctx, sess, "removing snapshot "+snapshot, c.Shares.RemoveShareSnapshot, &argonv1.RemoveShareSnapshotRequest{Name: name, Snapshot: snapshot})
+		} else {
+			_, err = session.CallWithProgress(ctx, sess, "taking snapshot "+snapshot, c.Shares.CreateShareSnapshot, &argonv1.CreateShareSnapshotRequest{Name: name, Snapshot: snapshot})
+		}
 		if err != nil {
 			return err
 		}
-		return snapshot.Take(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Volume: v.GetVolume(), Name: args[1]})
+		v, err := get(ctx, c, name)
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *f, v, []column{columns[0], snapshotsColumn})
 	})
 	return cmd
 }
@@ -173,16 +187,17 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NAME...", Short: "Remove shares and all their files",
 		Long: `Removes shares, with their files and snapshots. A share cannot be removed while
-an app or a machine has access to it. Hosts that mount it through an allowed
+a workload or a server has access to it. Hosts that mount it through an allowed
 CIDR are not checked: unmount it there first.`,
 		Example: "  argon share rm home",
 		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, names),
 	}
 	yes.Add(cmd)
+	abandon := cmd.Flags().Bool("abandon", false, "remove the share even if its Ceph store fails to delete the files")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "share %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "share", name, func(accepted []string) error {
-				_, err := session.CallWithProgress(ctx, sess, "removing share "+name, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{Name: name, AcceptedLosses: accepted})
+				_, err := session.CallWithProgress(ctx, sess, "removing share "+name, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{Name: name, AcceptedLosses: accepted, Abandon: *abandon})
 				return err
 			})
 		})

@@ -84,7 +84,7 @@ var kinds = []kind{
 		request:    &argonv1.CreateShareRequest{},
 		changeable: []string{"deletion_protection", "labels", "spec.size_bytes", "spec.replicas", "spec.memory_bytes", "spec.export"},
 		createOnly: []string{"snapshot_share", "snapshot"},
-		defaulted:  []string{"spec.size_bytes", "spec.replicas", "spec.network_id", "spec.memory_bytes"},
+		defaulted:  []string{"spec.size_bytes", "spec.replicas", "spec.network_id", "spec.memory_bytes", "spec.store"},
 		read:       (*State).readShares,
 		write:      writeShare,
 		remove:     removeShare,

@@ -211,7 +211,7 @@ func newUser(key ops.Resource, request proto.Message) user {
 	case *argonv1.CreateMachineRequest:
 		volumes = r.GetVolumes()
 	case *argonv1.CreateShareRequest:
-		volumes = []*argonv1.AppVolume{{Name: shares.VolumeName(r.GetName())}}
+		volumes = []*argonv1.AppVolume{{Name: shares.VolumeName(r.GetName())}, {Name: shares.RecoveryVolumeName(r.GetName())}}
 	case *argonv1.CreateAppRequest:
 		volumes = r.GetSpec().GetVolumes()
 		u.uses[resource(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true

@@ -162,7 +162,7 @@ func (p *State) readApps(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{})
 	for _, v := range list.GetApps() {
 		g := v.GetApp()
-		if record.IsShare(g) {
+		if record.IsShare(g) || record.ServerMount(g.GetSpec().GetTemplate()) != nil {
 			continue
 		}
 		finished := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""

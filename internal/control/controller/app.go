@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -32,9 +33,13 @@ func (p *Planner) app(g *argonv1.App) {
 		for _, m := range instances {
 			p.removeInstance(m)
 		}
-		if len(instances) == 0 {
+		if v := g.GetSubvolume(); len(instances) == 0 && (v == nil || v.GetReleased()) {
 			p.removeApp(g)
 		}
+		return
+	}
+	if v := g.GetSubvolume(); v != nil && v.GetPath() == "" { // a file server needs its subvolume
+		p.updateAppStatus(g, nil, v.GetProblem())
 		return
 	}
 	for _, number := range slices.Sorted(maps.Keys(instances)) {
@@ -166,8 +171,15 @@ func (p *Planner) removeInstance(m *argonv1.Machine) {
 	p.putMachine(m, next, "is no longer needed")
 }
 
+// removeApp deletes an app's record. Its volumes remain, except for one with NFS recovery records only.
 func (p *Planner) removeApp(g *argonv1.App) {
+	var put []proto.Message
+	if v := catalog.Named(&p.st.Volumes, shares.RecoveryVolumeName(g.GetMeta().GetName())); v != nil && g.GetSubvolume() != nil {
+		v = proto.CloneOf(v)
+		v.Removing, put = true, append(put, v)
+	}
 	p.act(Action{
+		Put: put,
 		Why: fmt.Sprintf("app %s removed", g.GetMeta().GetName()), Delete: []proto.Message{g},
 		Events: []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_INFO, "app-removed", "removed")},
 	})

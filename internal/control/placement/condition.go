@@ -73,6 +73,16 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(errors.New("no available server can serve a share: install nfs-ganesha, nfs-ganesha-vfs and xfsprogs"),
 			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSServer) })
 	}
+	if d.CephFSGateway {
+		add(errors.New("no available server can serve a share from Ceph: install nfs-ganesha-ceph"),
+			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapCephFSGateway) })
+	}
+	if d.CephFSClient {
+		add(errors.New("no available server can mount CephFS: install ceph-common and ceph-fuse on a server with the vote role"),
+			func(s *argonv1.Server) bool {
+				return record.HasCapability(s, record.CapCephFSClient) && !record.Confined(s)
+			})
+	}
 	if d.NFSClient {
 		add(errors.New("no available server can mount a share: this requires a kernel with the NFS 4 client (module nfsv4)"),
 			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSClient) })

@@ -22,6 +22,8 @@ type Demand struct {
 	// NFSServer is true for the file server of a share. NFSClient is true for an app instance that
 	// mounts a share.
 	NFSServer, NFSClient bool
+	// CephFSGateway and CephFSClient are the equivalents for a share in a Ceph store.
+	CephFSGateway, CephFSClient bool
 	// Trusted restricts placement to servers with the vote role. A bus instance requires this,
 	// because it can read every NATS account.
 	Trusted bool

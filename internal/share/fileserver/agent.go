@@ -22,10 +22,10 @@ const (
 
 // followAgent passes the agent's exports to a channel and reports usage, until ctx is done. While
 // the daemon is down, the file server keeps serving the last export.
-func followAgent(ctx context.Context, socket string, exports chan<- share.Export, log *slog.Logger) {
+func followAgent(ctx context.Context, socket string, files backend, exports chan<- share.Export, log *slog.Logger) {
 	for {
 		if conn, err := new(net.Dialer).DialContext(ctx, "unix", socket); err == nil {
-			if err := exchange(ctx, conn, exports); ctx.Err() == nil {
+			if err := exchange(ctx, conn, files, exports); ctx.Err() == nil {
 				log.Warn("lost the connection to the agent; reconnecting", "err", err)
 			}
 		}
@@ -36,7 +36,7 @@ func followAgent(ctx context.Context, socket string, exports chan<- share.Export
 }
 
 // exchange serves one connection to the agent until it fails, and closes it.
-func exchange(ctx context.Context, conn net.Conn, exports chan<- share.Export) error {
+func exchange(ctx context.Context, conn net.Conn, files backend, exports chan<- share.Export) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		<-ctx.Done()
@@ -57,7 +57,7 @@ func exchange(ctx context.Context, conn net.Conn, exports chan<- share.Export) e
 	})
 	g.Go(func() error {
 		for out := json.NewEncoder(conn); ; {
-			u, err := measure(share.VolumeDir)
+			u, err := files.measure()
 			if err == nil {
 				err = out.Encode(u)
 			}

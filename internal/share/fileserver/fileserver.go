@@ -45,11 +45,12 @@ func Run(ctx context.Context, o Options) error {
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := prepareVolume(share.VolumeDir); err != nil {
+	files, err := openBackend()
+	if err != nil {
 		return err
 	}
 	exports := make(chan share.Export)
-	running.Go(func() { followAgent(ctx, o.Socket, exports, o.Log) })
+	running.Go(func() { followAgent(ctx, o.Socket, files, exports, o.Log) })
 
 	records := recovery{dir: filepath.Join(share.VolumeDir, recoveryDir), log: o.Log}
 	var first share.Export
@@ -64,7 +65,7 @@ func Run(ctx context.Context, o Options) error {
 	if err := records.prune(first); err != nil {
 		return err
 	}
-	if err := configure(first, records); err != nil {
+	if err := configure(first, files, records); err != nil {
 		return err
 	}
 	server, err := startGanesha(o.Output)
@@ -73,11 +74,11 @@ func Run(ctx context.Context, o Options) error {
 	}
 	defer server.kill()
 	running.Go(func() { records.keepReserve(ctx) })
-	return errors.Join(supervise(ctx, server, exports, records), records.forgetPlacement())
+	return errors.Join(supervise(ctx, server, files, exports, records), records.forgetPlacement())
 }
 
 // supervise applies new exports to a running Ganesha until it fails or ctx is done.
-func supervise(ctx context.Context, server *ganesha, exports <-chan share.Export, records recovery) error {
+func supervise(ctx context.Context, server *ganesha, files backend, exports <-chan share.Export, records recovery) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watch, cancel := context.WithCancel(ctx)
@@ -92,7 +93,7 @@ func supervise(ctx context.Context, server *ganesha, exports <-chan share.Export
 		case <-started:
 			started, pending = nil, exports
 		case e := <-pending:
-			if err := configure(e, records); err != nil {
+			if err := configure(e, files, records); err != nil {
 				return err
 			}
 			if err := server.reload(); err != nil {
@@ -111,11 +112,11 @@ func supervise(ctx context.Context, server *ganesha, exports <-chan share.Export
 }
 
 // configure makes the firewall, Ganesha's configuration file and the saved placement match e.
-func configure(e share.Export, records recovery) error {
+func configure(e share.Export, files backend, records recovery) error {
 	if err := firewall.Admit(e.Clients); err != nil {
 		return fmt.Errorf("update the share's firewall: %w", err)
 	}
-	if err := renameio.WriteFile(configPath, []byte(ganeshaConfig(e)), 0o600); err != nil {
+	if err := renameio.WriteFile(configPath, []byte(ganeshaConfig(e, files)), 0o600); err != nil {
 		return fmt.Errorf("write the NFS-Ganesha configuration: %w", err)
 	}
 	// Access changes must take effect even if the volume is full.

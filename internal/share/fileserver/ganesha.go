@@ -65,7 +65,7 @@ func HostPaths() (paths []string) {
 }
 
 // ganeshaConfig returns the contents of Ganesha's configuration file; see ganesha-config(8).
-func ganeshaConfig(e share.Export) string {
+func ganeshaConfig(e share.Export, files backend) string {
 	squash := "No_Root_Squash"
 	if e.RootSquash {
 		squash = "Root_Squash"
@@ -81,8 +81,8 @@ func ganeshaConfig(e share.Export) string {
 		}
 		fmt.Fprintf(&clients, "\tCLIENT { Clients = %s; Protocols = 4; Access_Type = %s; }\n", ganeshaPrefix(c.Prefix), access)
 	}
-	return fmt.Sprintf(configTemplate, share.Port, pluginDir(), leaseSeconds, graceSeconds, path.Join(share.VolumeDir, recoveryDir),
-		cacheEntries, path.Join(share.VolumeDir, exportDir), squash, clients.String())
+	return files.blocks + fmt.Sprintf(configTemplate, share.Port, pluginDir(), leaseSeconds, graceSeconds, path.Join(share.VolumeDir, recoveryDir),
+		cacheEntries, files.cache, files.export, squash, clients.String())
 }
 
 // ganeshaPrefix formats a prefix for a CLIENT block. Ganesha's parser rejects a prefix length of
@@ -122,11 +122,11 @@ NFSV4 {
 	UseGetpwnam = true;
 }
 NFS_KRB5 { Active_krb5 = false; }
-MDCACHE { Entries_HWMark = %d; Chunks_HWMark = 500; LRU_Run_Interval = 10; }
+MDCACHE { Entries_HWMark = %d; Chunks_HWMark = 500; LRU_Run_Interval = 10; %s }
 LOG { Components { STATE = EVENT; DBUS = FATAL; NFS_CB = FATAL; TIRPC = FATAL; DISPATCH = FATAL; } }
 EXPORT {
 	Export_Id = 1;
-	Path = "%s";
+	%s
 	Pseudo = "/";
 	Protocols = 4;
 	Transports = TCP;
@@ -136,7 +136,6 @@ EXPORT {
 	Squash = %s;
 	Anonymous_Uid = 65534;
 	Anonymous_Gid = 65534;
-	FSAL { Name = VFS; }
 %s}
 `
 

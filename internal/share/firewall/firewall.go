@@ -39,7 +39,7 @@ func Admit(clients []share.Client) error {
 			rules = append(rules, append(from(c.Prefix), accept()))
 		}
 	}
-	return replace(nftables.ChainHookInput, append(rules, append(toNFS(), reset())))
+	return replace("argon_share", filterChain(nftables.ChainHookInput), append(rules, append(toNFS(), reset())))
 }
 
 // RestrictToRoot keeps the ordinary users of a container from connecting to an NFS server from a
@@ -50,11 +50,38 @@ func RestrictToRoot(netns int) error {
 		transport(sourcePort), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: port(firstUnprivilegedPort)},
 		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
 		reset())
-	return replace(nftables.ChainHookOutput, [][]expr.Any{rule}, nftables.WithNetNSFd(netns))
+	return replace("argon_share", filterChain(nftables.ChainHookOutput), [][]expr.Any{rule}, nftables.WithNetNSFd(netns))
+}
+
+// PortRange is an inclusive range of TCP ports.
+type PortRange struct{ First, Last uint16 }
+
+// Redirect sends the outgoing TCP connections of the caller's network namespace to a local address,
+// if their destination has that address's family and one of the ports.
+func Redirect(ports []PortRange, to netip.AddrPort) error {
+	family := byte(unix.NFPROTO_IPV4)
+	if to.Addr().Is6() {
+		family = unix.NFPROTO_IPV6
+	}
+	var rules [][]expr.Any
+	for _, r := range ports {
+		rules = append(rules, []expr.Any{
+			&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, equals([]byte{family}),
+			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, equals([]byte{unix.IPPROTO_TCP}),
+			transport(destinationPort), &expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: port(r.First), ToData: port(r.Last)},
+			&expr.Immediate{Register: 1, Data: to.Addr().AsSlice()}, &expr.Immediate{Register: 2, Data: port(to.Port())},
+			&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(family), RegAddrMin: 1, RegProtoMin: 2},
+		})
+	}
+	return replace("argon_relay", &nftables.Chain{Name: "output", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityNATDest}, rules)
+}
+
+func filterChain(hook *nftables.ChainHook) *nftables.Chain {
+	return &nftables.Chain{Name: "nfs", Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityFilter}
 }
 
 // replace installs a table with a single chain, in one transaction.
-func replace(hook *nftables.ChainHook, rules [][]expr.Any, options ...nftables.ConnOption) error {
+func replace(name string, chain *nftables.Chain, rules [][]expr.Any, options ...nftables.ConnOption) error {
 	c, err := nftables.New(append(options, nftables.WithSockOptions(func(conn *netlink.Conn) error {
 		const size = 16 << 20 // the kernel takes all rules in one batch and acknowledges each
 		return errors.Join(conn.SetWriteBuffer(size), conn.SetReadBuffer(size))
@@ -62,9 +89,10 @@ func replace(hook *nftables.ChainHook, rules [][]expr.Any, options ...nftables.C
 	if err != nil {
 		return err
 	}
-	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "argon_share"})
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: name})
 	c.FlushTable(table)
-	chain := c.AddChain(&nftables.Chain{Table: table, Name: "nfs", Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityFilter})
+	chain.Table = table
+	c.AddChain(chain)
 	for _, r := range rules {
 		c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: r})
 	}

@@ -1,5 +1,5 @@
 // Package nfsmount mounts shares with the kernel's NFS client, and aborts the I/O of mounts whose
-// share is unreachable. Mount options belong in package share.
+// share is unreachable. Abort and Sync also work on CephFS. Mount options belong in package share.
 package nfsmount
 
 import (
@@ -60,6 +60,18 @@ func Abort(dir string) error {
 	defer unix.Close(fd)
 	if err := unix.Unmount(dir, unix.MNT_FORCE); err != nil && !errors.Is(err, unix.EBUSY) {
 		return fmt.Errorf("abort the requests of the mount at %s: %w", dir, err)
+	}
+	return nil
+}
+
+// Sync writes back the cached data of the mount at dir.
+func Sync(dir string) error {
+	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err == nil {
+		err = errors.Join(unix.Syncfs(fd), unix.Close(fd))
+	}
+	if err != nil {
+		return fmt.Errorf("sync the mount at %s: %w", dir, err)
 	}
 	return nil
 }

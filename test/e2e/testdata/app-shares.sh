@@ -85,6 +85,21 @@ expect '^one$' argon app exec reader -- cat /data/one
 expect 'Read-only file system' argon app exec reader -- touch /data/new
 must argon app rm reader --force --yes
 
+step "mount on the server"
+expect 'not empty' argon share mount home /image
+mkdir -p /sbin
+must argon share mount home /srv/home --fstab
+expect '^one$' cat /srv/home/one
+expect 'nfs4 .*hard' grep /srv/home /proc/mounts
+expect '^home /srv/home argon ' cat /etc/fstab
+must /sbin/mount.argon home /srv/home
+must sh -c 'echo server >/srv/home/server'
+expect '^server$' argon app exec user -- cat /data/server
+expect 'server s1 at /srv/home' argon share rm home --yes
+# NAT gives workloads the server's addresses, so the mount must not admit those.
+expect 'connection refused' dial 602 "$server"
+expect 'are open' sh -c 'cd /srv/home && argon share unmount home /srv/home'
+
 step "connect from a privileged port"
 expect 'connection refused' argon app exec user -- dial 600 "$server"
 expect '^connected' argon app exec web --instance 1 -- dial 600 "$server"
@@ -117,6 +132,8 @@ must argon app exec blocked -- touch /dev/shm/signal
 sleep 5
 prints written argon app logs blocked && fail "a write to a stopped share completed"
 must argon app rm blocked web --force --yes
+must argon share unmount home /srv/home --force
+grep /srv/home /proc/mounts /etc/fstab && fail "the server's mount remains"
 step "wait for the instances to disappear"
 for _ in $(seq 30); do [ -z "$(leftovers)" ] || sleep 1; done
 [ -z "$(leftovers)" ] || fail "left after the removal: $(leftovers)"

@@ -43,7 +43,9 @@ type creator struct {
 	devices *nbddevice.Devices
 	// ioGroup is the cgroup of the processes that serve volumes.
 	ioGroup *cgroup.IOGroup
-	log     io.Writer
+	// storageNetwork is the open Spec.StorageNetwork, or nil. It stays open until the helper exits.
+	storageNetwork *os.File
+	log            io.Writer
 }
 
 // Run is the setup helper's main function. The shim starts it with container.SetupFD open. log
@@ -67,12 +69,13 @@ func Run(ctx context.Context, args []string, log io.Writer) error {
 		return shim.Send(container.SetupResponse{Error: err.Error()})
 	}
 	defer mounts.close(log)
-	made.response.ServesVolumes = len(mounts.disks) > 0
+	made.response.ServesVolumes = len(mounts.disks) > 0 || len(mounts.ceph) > 0
 	err = shim.Send(made.response, made.files()...)
 	link.CloseAll(made.files())
 	if err != nil || !made.response.ServesVolumes {
 		return err
 	}
+	mounts.serveShares(made.main, log)
 	return serveVolumes(shim, made.main, mounts, log)
 }
 
@@ -116,6 +119,9 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 		return nil, nil, err
 	}
 	defer k.ioGroup.Close()
+	if err := k.openStorageNetwork(); err != nil {
+		return nil, nil, err
+	}
 	if err := setupNamespaces(); err != nil {
 		return nil, nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
 
@@ -22,11 +23,6 @@ func (k *creator) placeShares(all *mounts) error {
 	if len(k.spec.Shares) == 0 {
 		return nil
 	}
-	// The host name identifies the NFS client. A restarted instance has the same name, so the file
-	// server releases the locks of its predecessor at once.
-	if err := unix.Sethostname([]byte(cmp.Or(k.spec.Hostname, k.spec.ID))); err != nil {
-		return fmt.Errorf("set the NFS client's host name: %w", err)
-	}
 	if err := protectDevices(); err != nil {
 		return err
 	}
@@ -37,12 +33,24 @@ func (k *creator) placeShares(all *mounts) error {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
-		if err := nfsmount.Mount(ctx, m, dir); err != nil {
+		if err := k.mountShare(ctx, all, m, dir); err != nil {
 			return err
 		}
 		all.shares = append(all.shares, container.Mount{Source: dir, Target: m.Path})
 	}
 	return nil
+}
+
+func (k *creator) mountShare(ctx context.Context, all *mounts, m share.Mount, dir string) error {
+	if m.Ceph != nil {
+		return k.mountCeph(ctx, &all.cephClients, m, dir)
+	}
+	// The host name identifies the NFS client. A restarted instance has the same name, so the file
+	// server releases the locks of its predecessor at once.
+	if err := unix.Sethostname([]byte(cmp.Or(k.spec.Hostname, k.spec.ID))); err != nil {
+		return fmt.Errorf("set the NFS client's host name: %w", err)
+	}
+	return nfsmount.Mount(ctx, m, dir)
 }
 
 // protectDevices covers /dev with a read-only copy. The root user of a container with shares owns

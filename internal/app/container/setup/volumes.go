@@ -26,9 +26,10 @@ import (
 // mounts holds a container's mounts, staged where runc can bind them.
 type mounts struct {
 	placed []container.Mount
-	// shares holds the NFS mounts. They stay mounted until the shim's mount namespace is released.
+	// shares holds the mounts of shares. They stay mounted until the shim's mount namespace is released.
 	shares []container.Mount
 	disks  []*disk.Disk
+	cephClients
 }
 
 // prepareVolumes opens the I/O cgroup and the kernel's NBD driver, if the container has volumes.
@@ -147,6 +148,7 @@ func (m *mounts) devices() (list []specs.LinuxDevice, err error) {
 
 // close flushes and unmounts the volumes. The container must have exited.
 func (m *mounts) close(log io.Writer) {
+	defer m.closeShares()
 	for _, one := range m.placed {
 		_ = unix.Unmount(one.Source, unix.MNT_DETACH)
 	}

@@ -37,15 +37,16 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 	if err := checkNotFileServer(name, req.GetSpec()); err != nil {
 		return nil, err
 	}
-	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error { return PlanCreate(st, txn, req) })
+	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error { return PlanCreate(st, txn, req, nil) })
 	if err != nil {
 		return nil, err
 	}
 	return &argonv1.CreateAppResponse{App: view}, nil
 }
 
-// PlanCreate validates a new app and adds its creation to a transaction.
-func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppRequest) error {
+// PlanCreate validates a new app and adds its creation to a transaction. The subvolume is nil except
+// for a share in a Ceph store.
+func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppRequest, subvolume *argonv1.Subvolume) error {
 	name := req.GetName()
 	if other, ok := ops.ByName(&st.Apps, name); ok {
 		return ops.AlreadyExists(resourceOf(other).Kind, name)
@@ -55,7 +56,7 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 	}
 	g := &argonv1.App{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
-		Spec: proto.CloneOf(req.GetSpec()), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
+		Spec: proto.CloneOf(req.GetSpec()), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1, Subvolume: subvolume,
 	}
 	if s := g.GetSpec(); s.GetJob() != nil {
 		s.Job.Tasks = max(s.GetJob().GetTasks(), 1)
@@ -77,7 +78,7 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 // SetApp updates an app. It returns once the change is recorded.
 func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.SetAppResponse, error) {
 	view, err := s.change(ctx, req, func(st *catalog.State, g *argonv1.App) error {
-		if err := cmp.Or(checkNotShare(g), checkNotFileServer(req.GetName(), req.GetSpec())); err != nil {
+		if err := cmp.Or(checkNotShare(g), checkNotServerMount(g), checkNotFileServer(req.GetName(), req.GetSpec())); err != nil {
 			return err
 		}
 		return s.PlanUpdate(st, g, req)
@@ -343,6 +344,9 @@ func (s Apps) Remove(ctx context.Context, req *argonv1.RemoveAppRequest, check f
 		g = proto.CloneOf(g)
 		s.Parts.SetChangedBy(ctx, st, g.GetMeta())
 		g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
+		if v := g.GetSubvolume(); v != nil {
+			v.Problem = "" // from now on, only a failure to delete the subvolume matters
+		}
 		txn.Put(g)
 		return nil
 	})
@@ -351,7 +355,7 @@ func (s Apps) Remove(ctx context.Context, req *argonv1.RemoveAppRequest, check f
 	}
 	var held error
 	_, err = s.Parts.Await(ctx, func(st *catalog.State) bool {
-		held = checkInstancesStoppable(st, id, "finish removing app "+req.GetName())
+		held = cmp.Or(checkInstancesStoppable(st, id, "finish removing app "+req.GetName()), checkSubvolumeDeletion(st.Apps.Get(id)))
 		return held != nil || st.Apps.Get(id) == nil
 	})
 	if err := cmp.Or(err, held); err != nil {
@@ -382,6 +386,8 @@ func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {
 	v := &argonv1.AppView{App: g, Image: cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")}
 	if record.IsShare(g) {
 		v.Image = "(share)"
+	} else if record.ServerMount(g.GetSpec().GetTemplate()) != nil {
+		v.Image = "(mount)"
 	}
 	if record.FormatEnum(g.GetDesired()) == "running" {
 		v.Desired = uint32(len(apps.Slots(st, g)))

@@ -65,7 +65,7 @@ func asAppError(g *argonv1.App, err error) error {
 
 func resolveAppImage(st *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
-	if c.GetBus() || record.IsShare(g) {
+	if c.GetBus() || record.IsShare(g) || c.GetServerMount() != nil {
 		return nil
 	}
 	if c.GetImageId() == "" {

@@ -28,8 +28,12 @@ func checkNotShare(g *argonv1.App) error {
 		Suggest(ops.Remedy(ops.ActionReadHelp, "share", ""))
 }
 
-// checkNotFileServer returns an error if a requested spec would make an app a file server.
+// checkNotFileServer returns an error if a requested spec would make an app a file server, or the
+// holder of a server's mount.
 func checkNotFileServer(name string, s *argonv1.AppSpec) error {
+	if record.ServerMount(s.GetTemplate()) != nil {
+		return ops.Invalidf("app %s: container.serverMount applies only to the mounts of shares", name)
+	}
 	if record.IsFileServer(s.GetTemplate()) {
 		return ops.Invalidf("app %s: container.export applies only to shares", name)
 	}
@@ -47,4 +51,21 @@ func checkAppShares(st *catalog.State, g *argonv1.App) error {
 		taken = append(taken, use.GetPath())
 	}
 	return machineops.CheckShares(st, resourceOf(g), s, taken)
+}
+
+// checkNotServerMount returns an error if an app holds a server's mount.
+func checkNotServerMount(g *argonv1.App) error {
+	if record.ServerMount(g.GetSpec().GetTemplate()) == nil {
+		return nil
+	}
+	return ops.Errorf(ops.ReasonUnsuitable, "%s holds a server's mount of a share, and cannot be changed", resourceOf(g))
+}
+
+// checkSubvolumeDeletion returns an error if the subvolume of a removed share could not be deleted.
+func checkSubvolumeDeletion(g *argonv1.App) error {
+	v := g.GetSubvolume()
+	if v.GetProblem() == "" || v.GetReleased() {
+		return nil
+	}
+	return ops.Errorf(ops.ReasonInterrupted, "%s remains until its files are deleted from store %s or abandoned: %s", resourceOf(g), v.GetStore(), v.GetProblem())
 }

@@ -20,6 +20,14 @@ const maxShareMounts = 16
 // validSharePath matches the mount paths that need no quoting in fstab(5).
 var validSharePath = regexp.MustCompile(`^(/[A-Za-z0-9_.@+=-]+)+$`)
 
+// CheckSharePath validates the path at which a workload or a server mounts a share.
+func CheckSharePath(is ops.Resource, share, at string) error {
+	if clean := path.Clean(at); !validSharePath.MatchString(clean) || len(clean) > 255 {
+		return ops.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, of letters, digits and _.@+=-)", is, share, at)
+	}
+	return nil
+}
+
 // CheckShares validates the share mounts in a spec whose networks are resolved, and cleans their
 // paths. The "taken" argument lists the paths that the workload's other mounts use.
 func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, taken []string) error {
@@ -35,6 +43,8 @@ func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, tak
 				Suggest(ops.Remedy(ops.ActionCreate, "share", use.GetName()))
 		case g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
 			return ops.Errorf(ops.ReasonBeingRemoved, "%s: share %s is being removed", is, use.GetName())
+		case g.GetSubvolume() != nil && is.Kind != "machine" && shares.Settings(g).GetRootSquash():
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
 		case !slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }):
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
 				is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
@@ -42,10 +52,10 @@ func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, tak
 			continue
 		}
 		at := path.Clean(use.GetPath())
-		switch {
-		case !validSharePath.MatchString(at) || len(at) > 255:
-			return ops.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, of letters, digits and _.@+=-)", is, use.GetName(), use.GetPath())
-		case slices.Contains(taken, at):
+		if err := CheckSharePath(is, use.GetName(), use.GetPath()); err != nil {
+			return err
+		}
+		if slices.Contains(taken, at) {
 			return ops.Invalidf("%s: share %s: mount path %s is already in use", is, use.GetName(), at)
 		}
 		use.Path, taken = at, append(taken, at)

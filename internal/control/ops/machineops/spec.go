@@ -73,6 +73,8 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		}
 	}
 	switch {
+	case record.ServerMount(s) != nil:
+		return ops.Invalidf("machine %s: container.serverMount applies only to the mounts of shares", name)
 	case record.IsFileServer(s):
 		return ops.Invalidf("machine %s: container.export applies only to shares", name)
 	case s.GetCpus() < minCPUs || s.GetCpus() > MaxCPUs:

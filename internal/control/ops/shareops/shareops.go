@@ -35,28 +35,38 @@ func (s Shares) CreateShare(ctx context.Context, req *argonv1.CreateShareRequest
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
-	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error {
-		if shares.Named(st, name) != nil {
-			return ops.AlreadyExists(kind, name)
-		}
-		source := shares.Named(st, req.GetSnapshotShare()).GetSpec().GetTemplate()
-		spec := merge(&argonv1.ShareSpec{MemoryBytes: defaultMemory, NetworkId: shares.NetworkID(source), Export: &argonv1.ShareExport{}}, req.GetSpec())
-		if err := checkSpec(name, spec); err != nil {
-			return err
-		}
-		v, err := s.planVolume(st, txn, req)
-		if err != nil {
-			return err
-		}
-		spec.SizeBytes, spec.Replicas = max(spec.GetSizeBytes(), v.GetSizeBytes()), v.GetDesiredReplicas()
-		return appops.PlanCreate(st, txn, &argonv1.CreateAppRequest{
-			Name: name, Spec: appSpec(name, spec), Labels: req.GetLabels(), DeletionProtection: req.GetDeletionProtection(),
-		})
-	})
+	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error { return s.planCreate(st, txn, req) })
 	if err != nil {
 		return nil, err
 	}
 	return &argonv1.CreateShareResponse{Share: view}, nil
+}
+
+func (s Shares) planCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShareRequest) error {
+	name := req.GetName()
+	if shares.Named(st, name) != nil {
+		return ops.AlreadyExists(kind, name)
+	}
+	store, err := chooseStore(st, req)
+	source := shares.Named(st, req.GetSnapshotShare()).GetSpec().GetTemplate()
+	spec := merge(&argonv1.ShareSpec{Store: store, MemoryBytes: defaultMemory, NetworkId: shares.NetworkID(source), Export: &argonv1.ShareExport{}}, req.GetSpec())
+	if err := cmp.Or(err, checkSpec(name, spec)); err != nil {
+		return err
+	}
+	var subvolume *argonv1.Subvolume
+	if store == mirrorStore {
+		var v *argonv1.Volume
+		v, err = s.planVolume(st, txn, req)
+		spec.SizeBytes, spec.Replicas = max(spec.GetSizeBytes(), v.GetSizeBytes()), v.GetDesiredReplicas()
+	} else {
+		subvolume, err = planSubvolume(st, txn, req, store)
+	}
+	if err != nil {
+		return err
+	}
+	return appops.PlanCreate(st, txn, &argonv1.CreateAppRequest{
+		Name: name, Spec: appSpec(name, spec), Labels: req.GetLabels(), DeletionProtection: req.GetDeletionProtection(),
+	}, subvolume)
 }
 
 // planVolume plans the creation of a new share's volume. If a volume with that name exists, such as
@@ -65,14 +75,10 @@ func (s Shares) planVolume(st *catalog.State, txn *catalog.Txn, req *argonv1.Cre
 	want := volumeops.CreateOptions{Name: shares.VolumeName(req.GetName()), Size: req.GetSpec().GetSizeBytes(), Replicas: req.GetSpec().GetReplicas()}
 	source, existing := req.GetSnapshotShare(), catalog.Named(&st.Volumes, want.Name)
 	switch {
-	case (source == "") != (req.GetSnapshot() == ""):
-		return nil, ops.Invalidf("share %s: a clone needs both a source share and a snapshot", req.GetName())
-	case source != "" && shares.Named(st, source) == nil:
-		return nil, ops.NotFound(kind, source)
 	case source != "":
 		want.Parent, want.Snapshot = shares.VolumeName(source), req.GetSnapshot()
 	case existing == nil || existing.GetRemoving():
-		want.Size = cmp.Or(want.Size, apps.NewVolumeBytes)
+		want.Size, want.Store = cmp.Or(want.Size, apps.NewVolumeBytes), argonv1.VolumeStore_VOLUME_STORE_MIRROR
 	case want.Replicas != 0 && want.Replicas != existing.GetDesiredReplicas(), want.Size != 0 && want.Size < existing.GetSizeBytes():
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "share %s: its volume %s already exists with another size or replica count: omit both", req.GetName(), want.Name)
 	default:
@@ -81,25 +87,26 @@ func (s Shares) planVolume(st *catalog.State, txn *catalog.Txn, req *argonv1.Cre
 	return volumeops.PlanCreate(s.Parts, st, txn, want)
 }
 
-// SetShare updates a share. It returns once the change is recorded.
+// SetShare updates a share. It returns once the change is recorded, and a new quota is in effect.
 func (s Shares) SetShare(ctx context.Context, req *argonv1.SetShareRequest) (*argonv1.SetShareResponse, error) {
 	name := req.GetName()
 	view, err := s.write(ctx, name, func(st *catalog.State, txn *catalog.Txn) error {
-		old := shares.Named(st, name)
-		switch {
-		case old == nil:
-			return ops.NotFound(kind, name)
-		case old.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
-			return ops.Errorf(ops.ReasonBeingRemoved, "share %s is being removed", name)
+		old, err := changeable(st, name)
+		if err != nil {
+			return err
 		}
 		current := specOf(st, old)
 		spec := merge(current, req.GetSpec())
 		if err := cmp.Or(ops.CheckRevision(kind, old.GetMeta(), req), checkSpec(name, spec), checkChange(st, name, current, spec)); err != nil {
 			return err
 		}
-		g := proto.CloneOf(old)
-		err := appops.Apps{Parts: s.Parts}.PlanUpdate(st, g, &argonv1.SetAppRequest{
-			Spec: appSpec(name, spec), Labels: req.GetLabels(), RemoveLabels: req.GetRemoveLabels(), DeletionProtection: req.DeletionProtection,
+		g, next := proto.CloneOf(old), appSpec(name, spec)
+		next.Volumes[0].Storage = old.GetSpec().GetVolumes()[0].GetStorage() // older records name no store
+		if v := g.GetSubvolume(); v != nil && v.GetSizeBytes() != spec.GetSizeBytes() {
+			v.SizeBytes, v.Problem = spec.GetSizeBytes(), ""
+		}
+		err = appops.Apps{Parts: s.Parts}.PlanUpdate(st, g, &argonv1.SetAppRequest{
+			Spec: next, Labels: req.GetLabels(), RemoveLabels: req.GetRemoveLabels(), DeletionProtection: req.DeletionProtection,
 		})
 		if err != nil {
 			return err
@@ -110,10 +117,30 @@ func (s Shares) SetShare(ctx context.Context, req *argonv1.SetShareRequest) (*ar
 		txn.Put(g)
 		return volumeops.SetAppReplicas(st, txn, before, g)
 	})
+	if size := req.GetSpec().GetSizeBytes(); err == nil && view.GetSubvolume().GetPath() != "" {
+		err = s.awaitSubvolume(ctx, name, func(v *argonv1.Subvolume) bool { return v.GetQuotaBytes() >= size })
+	}
 	if err != nil {
 		return nil, err
 	}
 	return &argonv1.SetShareResponse{Share: view}, nil
+}
+
+// changeable returns the record of a share that exists and is not being removed.
+func changeable(st *catalog.State, name string) (*argonv1.App, error) {
+	g := shares.Named(st, name)
+	switch {
+	case g == nil:
+		return nil, ops.NotFound(kind, name)
+	case g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "share %s is being removed", name)
+	}
+	return g, nil
+}
+
+func (s Shares) get(ctx context.Context, name string) (*argonv1.ShareView, error) {
+	res, err := s.GetShare(ctx, &argonv1.GetShareRequest{Name: name})
+	return res.GetShare(), err
 }
 
 // write commits a transaction and then returns the named share.
@@ -152,18 +179,25 @@ func (s Shares) GetShare(ctx context.Context, req *argonv1.GetShareRequest) (*ar
 }
 
 // RemoveShare removes a share's file server and then its volume, and returns once both are gone. If
-// it is interrupted between the two, the volume remains as an ordinary volume.
+// it is interrupted between the two, a volume with files remains as an ordinary volume.
 func (s Shares) RemoveShare(ctx context.Context, req *argonv1.RemoveShareRequest) (*argonv1.RemoveShareResponse, error) {
 	name := req.GetName()
-	if _, err := s.GetShare(ctx, &argonv1.GetShareRequest{Name: name}); err != nil {
-		return nil, err
-	}
-	removal := &argonv1.RemoveAppRequest{Name: name, Revision: req.GetRevision(), Force: true, AcceptLoss: true}
-	_, err := appops.Apps{Parts: s.Parts}.Remove(ctx, removal, func(st *catalog.State, g *argonv1.App) error { return s.checkRemovable(st, g, req) })
+	v, err := s.get(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	_, err = volumeops.Volumes{Parts: s.Parts}.RemoveVolume(ctx, &argonv1.RemoveVolumeRequest{Name: shares.VolumeName(name), AcceptLoss: true})
+	if req.GetAbandon() && v.GetSubvolume() == nil {
+		return nil, ops.Invalidf("share %s: only files in a Ceph store can be abandoned", name)
+	}
+	removal := &argonv1.RemoveAppRequest{Name: name, Revision: req.GetRevision(), Force: true, AcceptLoss: true}
+	_, err = appops.Apps{Parts: s.Parts}.Remove(ctx, removal, func(st *catalog.State, g *argonv1.App) error { return s.checkRemovable(st, g, req) })
+	if err != nil && req.GetAbandon() {
+		err = s.abandon(ctx, v.GetMeta().GetId(), err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	_, err = volumeops.Volumes{Parts: s.Parts}.RemoveVolume(ctx, &argonv1.RemoveVolumeRequest{Name: v.GetVolume(), AcceptLoss: true})
 	if err != nil && ops.Classify(ctx, err) != ops.ReasonNotFound {
 		return nil, err
 	}
@@ -177,17 +211,21 @@ func (s Shares) checkRemovable(st *catalog.State, g *argonv1.App, req *argonv1.R
 		return ops.NotFound(kind, is.Name)
 	}
 	if users := shares.Users(st, is.Name); len(users) > 0 {
-		return ops.Errorf(ops.ReasonInUse, "%s is in use by %s: update each app without the share, and deny each machine access, first", is, strings.Join(users, ", "))
+		return ops.Errorf(ops.ReasonInUse, "%s is in use by %s: update each app without the share, deny each machine access, and unmount it from each server first", is, strings.Join(users, ", "))
 	}
-	if err := ops.CheckUnprotected(kind, g.GetMeta()); err != nil {
+	if err := cmp.Or(ops.CheckUnprotected(kind, g.GetMeta()), checkNotCopied(st, g, "")); err != nil {
 		return err
 	}
-	v := catalog.Named(&st.Volumes, shares.VolumeName(is.Name))
+	v := catalog.Named(&st.Volumes, volumeName(g))
+	losses := []string{"the files in " + is.String()}
 	if v == nil {
-		return nil
+		return ops.CheckLosses(is, req, losses)
 	}
 	if err := volumeops.PlanRemove(s.Parts, st, new(catalog.Txn), v); err != nil { // only a check; the transaction is discarded
 		return err
 	}
-	return ops.CheckLosses(is, req, append(volumeops.VolumeLosses(st, v), "the files in "+is.String()))
+	if g.GetSubvolume() == nil {
+		losses = append(volumeops.VolumeLosses(st, v), losses...)
+	}
+	return ops.CheckLosses(is, req, losses)
 }

@@ -2,6 +2,7 @@ package shareops
 
 import (
 	"cmp"
+	"math"
 	"net/netip"
 
 	"github.com/dustin/go-humanize"
@@ -42,7 +43,7 @@ func merge(base, change *argonv1.ShareSpec) *argonv1.ShareSpec {
 	return &argonv1.ShareSpec{
 		SizeBytes: cmp.Or(change.GetSizeBytes(), base.GetSizeBytes()), Replicas: cmp.Or(change.GetReplicas(), base.GetReplicas()),
 		NetworkId: cmp.Or(change.GetNetworkId(), base.GetNetworkId()), MemoryBytes: cmp.Or(change.GetMemoryBytes(), base.GetMemoryBytes()),
-		Export: proto.CloneOf(cmp.Or(change.GetExport(), base.GetExport())),
+		Export: proto.CloneOf(cmp.Or(change.GetExport(), base.GetExport())), Store: cmp.Or(change.GetStore(), base.GetStore()),
 	}
 }
 
@@ -52,6 +53,10 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 	switch {
 	case s.GetSizeBytes() != 0 && s.GetSizeBytes() < minSize:
 		return ops.Invalidf("share %s: size %s is too small (want at least %s)", name, humanize.IBytes(s.GetSizeBytes()), humanize.IBytes(minSize))
+	case s.GetStore() != mirrorStore && s.GetReplicas() != 0:
+		return ops.Invalidf("share %s: a replica count applies only to the store %s, and not to %s", name, mirrorStore, s.GetStore())
+	case s.GetStore() != mirrorStore && (s.GetSizeBytes()%ops.MiB != 0 || s.GetSizeBytes() > math.MaxInt64):
+		return ops.Invalidf("share %s: invalid size of %d bytes (want whole MiB, and less than 8 EiB)", name, s.GetSizeBytes())
 	case s.GetMemoryBytes() < minMemory:
 		return ops.Invalidf("share %s: memory limit %s is too small (want at least %s)", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory))
 	case len(grants) > maxGrants:
@@ -75,7 +80,12 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 
 // checkChange returns an error if a share cannot be changed from one spec to another.
 func checkChange(st *catalog.State, name string, from, to *argonv1.ShareSpec) error {
+	was, is := from.GetExport(), to.GetExport()
 	switch {
+	case to.GetStore() != from.GetStore():
+		return ops.Errorf(ops.ReasonUnsuitable, "share %s cannot move from store %s to another store", name, from.GetStore())
+	case (was.GetReadOnly() != is.GetReadOnly() || was.GetRootSquash() != is.GetRootSquash()) && shares.MountedDirectly(st, name):
+		return ops.Errorf(ops.ReasonInUse, "share %s: read-only and root squash cannot change while apps or servers mount it directly from Ceph", name)
 	case networkops.NetworkID(st, to.GetNetworkId()) != from.GetNetworkId():
 		return ops.Errorf(ops.ReasonUnsuitable, "share %s cannot move to another network, because its clients know its address", name)
 	case to.GetSizeBytes() < from.GetSizeBytes():
@@ -95,20 +105,28 @@ func appSpec(name string, s *argonv1.ShareSpec) *argonv1.AppSpec {
 	if s.GetNetworkId() != "" {
 		template.Networks = []*argonv1.NetworkInterface{{NetworkId: s.GetNetworkId()}}
 	}
-	return &argonv1.AppSpec{
-		Singleton: true, Instances: 1, Template: template,
-		Volumes: []*argonv1.AppVolume{{
-			Name: shares.VolumeName(name), Path: share.VolumeDir, FileSystem: "xfs", SizeBytes: s.GetSizeBytes(), Replicas: s.GetReplicas(),
-		}},
+	volume := &argonv1.AppVolume{
+		Name: shares.VolumeName(name), Path: share.VolumeDir, FileSystem: "xfs", SizeBytes: s.GetSizeBytes(), Replicas: s.GetReplicas(),
+		Storage: &argonv1.Storage{Store: mirrorStore},
 	}
+	if s.GetStore() != mirrorStore {
+		volume.Name, volume.SizeBytes = shares.RecoveryVolumeName(name), minSize
+	}
+	return &argonv1.AppSpec{Singleton: true, Instances: 1, Template: template, Volumes: []*argonv1.AppVolume{volume}}
 }
+
+func volumeName(g *argonv1.App) string { return g.GetSpec().GetVolumes()[0].GetName() }
 
 // specOf is the inverse of appSpec. It also reflects changes that were made to the volume directly.
 func specOf(st *catalog.State, g *argonv1.App) *argonv1.ShareSpec {
 	template, want := g.GetSpec().GetTemplate(), g.GetSpec().GetVolumes()[0]
 	v := catalog.Named(&st.Volumes, want.GetName())
-	return &argonv1.ShareSpec{
-		SizeBytes: max(want.GetSizeBytes(), v.GetSizeBytes(), v.GetDesiredSizeBytes()), Replicas: cmp.Or(v.GetDesiredReplicas(), want.GetReplicas()),
+	spec := &argonv1.ShareSpec{
+		Store: storeOf(g), SizeBytes: max(want.GetSizeBytes(), v.GetSizeBytes(), v.GetDesiredSizeBytes()), Replicas: cmp.Or(v.GetDesiredReplicas(), want.GetReplicas()),
 		NetworkId: shares.NetworkID(template), MemoryBytes: template.GetMemoryBytes(), Export: template.GetContainer().GetExport(),
 	}
+	if subvolume := g.GetSubvolume(); subvolume != nil {
+		spec.SizeBytes, spec.Replicas = subvolume.GetSizeBytes(), 0
+	}
+	return spec
 }

@@ -23,11 +23,16 @@ func viewNamed(st *catalog.State, name string) (*argonv1.ShareView, error) {
 func view(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
 	name, spec := g.GetMeta().GetName(), specOf(st, g)
 	v := &argonv1.ShareView{
-		Meta: g.GetMeta(), Spec: spec, Volume: shares.VolumeName(name), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),
-		Users: shares.Users(st, name), Problem: g.GetProblem(),
+		Meta: g.GetMeta(), Spec: spec, Volume: volumeName(g), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),
+		Users: shares.Users(st, name), Problem: cmp.Or(g.GetSubvolume().GetProblem(), g.GetProblem()), Subvolume: g.GetSubvolume(),
+	}
+	for _, s := range g.GetSubvolume().GetSnapshots() {
+		if s.GetTaken() && !s.GetRemoving() {
+			v.Snapshots = append(v.Snapshots, s.GetName())
+		}
 	}
 	for _, s := range catalog.Named(&st.Volumes, v.GetVolume()).GetSnapshots() {
-		if !s.GetRemoving() && s.GetTemporaryFor() == nil {
+		if g.GetSubvolume() == nil && !s.GetRemoving() && s.GetTemporaryFor() == nil {
 			v.Snapshots = append(v.Snapshots, s.GetName())
 		}
 	}

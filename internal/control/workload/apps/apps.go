@@ -82,6 +82,9 @@ func hasVolumeElsewhere(st *catalog.State, g *argonv1.App, number uint32, server
 
 // MatchesServer reports whether a server has the zone and labels that the app requires.
 func MatchesServer(g *argonv1.App, s *argonv1.Server) bool {
+	if at := record.ServerMount(g.GetSpec().GetTemplate()); at != nil {
+		return at.GetServerId() == s.GetMeta().GetId()
+	}
 	if zone := g.GetSpec().GetZone(); zone != "" && !record.InZone(s, zone) {
 		return false
 	}

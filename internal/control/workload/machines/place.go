@@ -6,6 +6,7 @@
 package machines
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
@@ -29,17 +31,19 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	if recorded == nil {
 		recorded = m
 	}
+	needs := shares.NeedsOf(st, m)
 	d := placement.Demand{
 		Need: placement.NeedOf(m), KVM: m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM,
 		Networks: record.InNetwork(m), LANs: bridgedNetworks(st, m), ExternalBridges: floatingIPBridges(st, m),
 		AntiAffinity: m.GetSpec().GetAntiAffinity(), Affinity: m.GetSpec().GetAffinity(), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
 		Level: requiredCPULevel(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
-		NFSServer: record.IsFileServer(m.GetSpec()), NFSClient: m.GetInstanceOf() != nil && len(m.GetSpec().GetShares()) > 0,
+		NFSServer: needs.NFSServer, NFSClient: needs.NFSClient, CephFSGateway: needs.CephGateway, CephFSClient: needs.CephClient,
 	}
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
 		d.App, d.On, d.Zone, d.Labels = c.GetAppId(), c.GetServerId(), g.GetSpec().GetZone(), g.GetSpec().GetServerLabels()
+		d.On = cmp.Or(d.On, record.ServerMount(m.GetSpec()).GetServerId())
 	}
 	if resume := m.GetRun().GetResume(); resume != nil {
 		memory := st.Checkpoints.Get(resume.GetCheckpointId())

@@ -62,7 +62,9 @@ func Mounts(st *catalog.State, m *argonv1.Machine) (list []share.Mount, err erro
 		if server.GetInstanceOf() == nil || len(addresses) == 0 {
 			return nil, fmt.Errorf("share %s has no file server", use.GetName())
 		}
-		list = append(list, share.Mount{Name: use.GetName(), Address: addresses[0], Path: use.GetPath(), ReadOnly: use.GetReadOnly()})
+		// A direct mount bypasses the export, so it must enforce the share's setting itself.
+		readOnly := use.GetReadOnly() || m.GetInstanceOf() != nil && InCeph(st, use.GetName()) && Settings(Named(st, use.GetName())).GetReadOnly()
+		list = append(list, share.Mount{Name: use.GetName(), Address: addresses[0], Path: use.GetPath(), ReadOnly: readOnly})
 	}
 	return list, nil
 }
@@ -88,6 +90,9 @@ func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
 	name, settings := fileServer.GetMeta().GetName(), fileServer.GetSpec().GetContainer().GetExport()
 	e := share.Export{ServerID: fileServer.GetAssignment().GetServerId(), RootSquash: settings.GetRootSquash()}
 	for m := range st.MachinesSharing(name) {
+		if m.GetInstanceOf() != nil && InCeph(st, name) {
+			continue // the instance mounts the subvolume directly
+		}
 		writes := slices.ContainsFunc(m.GetSpec().GetShares(), func(use *argonv1.ShareMount) bool { return use.GetName() == name && !use.GetReadOnly() })
 		for _, a := range Addresses(m, NetworkID(fileServer.GetSpec())) {
 			e.Clients = append(e.Clients, share.Client{
@@ -137,21 +142,37 @@ func natAddresses(st *catalog.State, networkID string) (list []netip.Addr) {
 	return list
 }
 
-// Users returns the sorted names of the apps and machines that have access to a share, such as
+// Users returns the sorted names of the workloads and servers that have access to a share, such as
 // "app web". It includes an app whose old instances still mount the share during an update.
 func Users(st *catalog.State, name string) (users []string) {
 	for g := range st.AppsSharing(name) {
-		users = append(users, "app "+g.GetMeta().GetName())
+		users = append(users, appUser(st, g.GetMeta().GetName(), g.GetSpec().GetTemplate()))
 	}
 	for m := range st.MachinesSharing(name) {
 		if of := m.GetInstanceOf(); of != nil {
-			users = append(users, "app "+of.GetApp())
+			users = append(users, appUser(st, of.GetApp(), m.GetSpec()))
 		} else {
 			users = append(users, "machine "+m.GetMeta().GetName())
 		}
 	}
 	slices.Sort(users)
 	return slices.Compact(users)
+}
+
+func appUser(st *catalog.State, name string, s *argonv1.MachineSpec) string {
+	at := record.ServerMount(s)
+	if server := st.Servers.Get(at.GetServerId()); server != nil {
+		return ServerUser(server.GetMeta().GetName(), at.GetPath())
+	}
+	return "app " + name
+}
+
+// ServerUser returns the name under which Users lists a server's mount.
+func ServerUser(server, path string) string { return "server " + server + " at " + path }
+
+// Settings returns a share's access settings.
+func Settings(g *argonv1.App) *argonv1.ShareExport {
+	return g.GetSpec().GetTemplate().GetContainer().GetExport()
 }
 
 // Usage returns the last reported usage of a share, or nil if there is none. Only the report of the

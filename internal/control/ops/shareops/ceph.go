@@ -1,0 +1,137 @@
+package shareops
+
+import (
+	"cmp"
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
+)
+
+// mirrorStore is the name of the built-in replicated store.
+const mirrorStore = "mirror"
+
+func storeOf(g *argonv1.App) string { return cmp.Or(g.GetSubvolume().GetStore(), mirrorStore) }
+
+// chooseStore returns the store of a new share. Only the mirror has replica counts and can serve an
+// existing volume, so both override the cluster's default. So does a default without a file system.
+func chooseStore(st *catalog.State, req *argonv1.CreateShareRequest) (string, error) {
+	named, source := req.GetSpec().GetStore(), shares.Named(st, req.GetSnapshotShare())
+	preferred := catalog.Named(&st.Stores, st.Cluster.GetSettings().GetDefaultStore())
+	switch {
+	case (req.GetSnapshotShare() == "") != (req.GetSnapshot() == ""):
+		return "", ops.Invalidf("share %s: a clone needs both a source share and a snapshot", req.GetName())
+	case req.GetSnapshotShare() != "" && source == nil:
+		return "", ops.NotFound(kind, req.GetSnapshotShare())
+	case source != nil && named != "" && named != storeOf(source):
+		return "", ops.Invalidf("share %s: a clone must be in the store of its source, %s", req.GetName(), storeOf(source))
+	case source != nil:
+		return storeOf(source), nil
+	case named != "":
+		return named, nil
+	case req.GetSpec().GetReplicas() != 0, catalog.Named(&st.Volumes, shares.VolumeName(req.GetName())) != nil, preferred.GetCeph().GetFileSystem() == "":
+		return mirrorStore, nil
+	}
+	return preferred.GetMeta().GetName(), nil
+}
+
+// planSubvolume returns the subvolume record of a new share in a Ceph store.
+func planSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShareRequest, storeName string) (*argonv1.Subvolume, error) {
+	name, size, store := req.GetName(), req.GetSpec().GetSizeBytes(), catalog.Named(&st.Stores, storeName)
+	switch {
+	case store == nil:
+		return nil, ops.Errorf(ops.ReasonNotFound, "share %s: unknown store %q (want %s or the name of a Ceph store)", name, storeName, mirrorStore)
+	case store.GetRemoving():
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "share %s: store %s is being removed", name, storeName)
+	case store.GetCeph().GetFileSystem() == "":
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "share %s: store %s has no CephFS file system", name, storeName)
+	case catalog.Named(&st.Volumes, shares.RecoveryVolumeName(name)) != nil:
+		return nil, ops.Errorf(ops.ReasonInUse, "share %s needs the volume name %s, which is taken", name, shares.RecoveryVolumeName(name))
+	}
+	txn.Put(proto.CloneOf(store)) // conflicts with the store's removal
+	source := shares.Named(st, req.GetSnapshotShare())
+	if source == nil {
+		return &argonv1.Subvolume{Store: storeName, SizeBytes: cmp.Or(size, apps.NewVolumeBytes)}, nil
+	}
+	from := source.GetSubvolume()
+	switch s := findSnapshot(from, req.GetSnapshot()); {
+	case !s.GetTaken() || s.GetRemoving() || source.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
+		return nil, noSnapshot(req.GetSnapshotShare(), req.GetSnapshot())
+	case size != 0 && size < from.GetSizeBytes():
+		return nil, ops.Invalidf("share %s: a clone cannot be smaller than its source", name)
+	}
+	txn.Put(proto.CloneOf(source)) // conflicts with the snapshot's removal
+	return &argonv1.Subvolume{
+		Store: storeName, SizeBytes: cmp.Or(size, from.GetSizeBytes()), SourceShareId: source.GetMeta().GetId(), SourceSnapshot: req.GetSnapshot(),
+	}, nil
+}
+
+// checkNotCopied returns an error while a clone is being copied from a share's snapshot. An empty name
+// means any snapshot.
+func checkNotCopied(st *catalog.State, g *argonv1.App, snapshot string) error {
+	for clone := range st.SharesIn(storeOf(g)) {
+		if s := clone.GetSubvolume(); s.GetSourceShareId() == g.GetMeta().GetId() && (snapshot == "" || snapshot == s.GetSourceSnapshot()) {
+			return ops.Errorf(ops.ReasonInUse, "snapshot %s of share %s is still being copied to share %s", s.GetSourceSnapshot(), g.GetMeta().GetName(), clone.GetMeta().GetName())
+		}
+	}
+	return nil
+}
+
+// changeSubvolume edits the subvolume record of a share, and waits until the leader has caught up.
+func (s Shares) changeSubvolume(ctx context.Context, name string, edit func(*catalog.State, *argonv1.App) error, done func(*argonv1.Subvolume) bool) error {
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		g, err := changeable(st, name)
+		if err != nil {
+			return err
+		}
+		if g.GetSubvolume().GetPath() == "" {
+			return ops.Errorf(ops.ReasonUnsuitable, "share %s is still being created", name)
+		}
+		g = proto.CloneOf(g)
+		g.Subvolume.Problem = ""
+		err = edit(st, g)
+		txn.Put(g)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return s.awaitSubvolume(ctx, name, done)
+}
+
+// awaitSubvolume waits until a share's subvolume satisfies done, or the leader reports a failure.
+func (s Shares) awaitSubvolume(ctx context.Context, name string, done func(*argonv1.Subvolume) bool) error {
+	var v *argonv1.Subvolume
+	_, err := s.Parts.Await(ctx, func(st *catalog.State) bool {
+		v = shares.Named(st, name).GetSubvolume()
+		return v == nil || done(v) || v.GetProblem() != ""
+	})
+	switch {
+	case err != nil, done(v):
+		return err
+	case v == nil:
+		return ops.NotFound(kind, name)
+	}
+	return ops.Errorf(ops.ReasonInterrupted, "share %s: the change is recorded and will be retried, but failed in store %s: %s", name, v.GetStore(), v.GetProblem())
+}
+
+// abandon completes a removal that failed with the given error, without deleting the subvolume. It
+// returns that error if the removal failed for another reason.
+func (s Shares) abandon(ctx context.Context, id string, failure error) error {
+	_, err := s.Parts.Store.Apps.Update(ctx, id, func(g *argonv1.App) error {
+		if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED || g.GetSubvolume().GetProblem() == "" {
+			return failure
+		}
+		g.Subvolume.Released = true
+		return nil
+	})
+	if err == nil {
+		_, err = s.Parts.Await(ctx, func(st *catalog.State) bool { return !st.Apps.Has(id) })
+	}
+	return err
+}

@@ -1,0 +1,99 @@
+package shareops
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"path"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share"
+)
+
+// A server's mount is held by an app with one instance on that server (docs/decisions/0090).
+
+// holderMemory is the memory limit of that instance. Cached files count against the programs that use them.
+const holderMemory = 64 * ops.MiB
+
+// holderName returns the name of the app that holds a mount. Two mounts at one path conflict on it.
+func holderName(server *argonv1.Server, at string) string {
+	return fmt.Sprintf("mount-%.5x", sha256.Sum256([]byte(server.GetMeta().GetId()+path.Clean(at))))
+}
+
+// MountShare mounts a share on a server. It returns once the mount is recorded.
+func (s Shares) MountShare(ctx context.Context, req *argonv1.MountShareRequest) (*argonv1.MountShareResponse, error) {
+	res := &argonv1.MountShareResponse{}
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		res.App, err = planMount(st, txn, req)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return res, nil
+}
+
+func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareRequest) (holder string, err error) {
+	g, err := changeable(st, req.GetName())
+	server, at := catalog.Named(&st.Servers, req.GetServer()), path.Clean(req.GetPath())
+	switch {
+	case err != nil:
+		return "", err
+	case server == nil:
+		return "", ops.NotFound("server", req.GetServer())
+	case !record.AcceptsWorkloads(server):
+		return "", ops.Errorf(ops.ReasonUnsuitable, "server %s cannot mount a share, because it is drained or does not run workloads", req.GetServer())
+	}
+	if err := machineops.CheckSharePath(ops.Resource{Kind: "server", Name: req.GetServer()}, req.GetName(), at); err != nil {
+		return "", err
+	}
+	use := &argonv1.ShareMount{Name: req.GetName(), Path: share.HeldDir, ReadOnly: req.GetReadOnly()}
+	for other := range st.Apps.Values() {
+		template := other.GetSpec().GetTemplate()
+		switch taken := record.ServerMount(template); {
+		case taken.GetServerId() != server.GetMeta().GetId():
+		case taken.GetPath() == at && proto.Equal(template.GetShares()[0], use) && other.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
+			return other.GetMeta().GetName(), nil
+		case strings.HasPrefix(at+"/", taken.GetPath()+"/"), strings.HasPrefix(taken.GetPath(), at+"/"):
+			return "", ops.Errorf(ops.ReasonInUse, "server %s already mounts share %s at %s: unmount it first", req.GetServer(), template.GetShares()[0].GetName(), taken.GetPath())
+		}
+	}
+	holder = holderName(server, at)
+	spec := &argonv1.AppSpec{Everywhere: true, Template: &argonv1.MachineSpec{
+		MemoryBytes: holderMemory, Shares: []*argonv1.ShareMount{use},
+		Networks:  []*argonv1.NetworkInterface{{NetworkId: shares.NetworkID(g.GetSpec().GetTemplate())}},
+		Container: &argonv1.Container{ServerMount: &argonv1.ServerMount{ServerId: server.GetMeta().GetId(), Path: at}, WritableLayerBytes: layerBytes},
+	}}
+	return holder, appops.PlanCreate(st, txn, &argonv1.CreateAppRequest{Name: holder, Spec: spec}, nil)
+}
+
+// UnmountShare removes a server's mount of a share. It returns once the mount is gone.
+func (s Shares) UnmountShare(ctx context.Context, req *argonv1.UnmountShareRequest) (*argonv1.UnmountShareResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	check := func(_ *catalog.State, g *argonv1.App) error {
+		if t := g.GetSpec().GetTemplate(); record.ServerMount(t) == nil || t.GetShares()[0].GetName() != req.GetName() {
+			return ops.Errorf(ops.ReasonNotFound, "server %s does not mount share %s at %s", req.GetServer(), req.GetName(), req.GetPath())
+		}
+		return nil
+	}
+	holder := holderName(catalog.Named(&st.Servers, req.GetServer()), req.GetPath())
+	if err := check(st, catalog.Named(&st.Apps, holder)); err != nil {
+		return nil, err
+	}
+	if _, err := (appops.Apps{Parts: s.Parts}).Remove(ctx, &argonv1.RemoveAppRequest{Name: holder, Force: true, AcceptLoss: true}, check); err != nil {
+		return nil, err
+	}
+	return &argonv1.UnmountShareResponse{}, nil
+}

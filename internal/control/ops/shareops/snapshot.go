@@ -1,0 +1,91 @@
+package shareops
+
+import (
+	"cmp"
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+)
+
+// maxSubvolumeSnapshots is the default of Ceph's mds_max_snaps_per_dir.
+const maxSubvolumeSnapshots = 100
+
+// CreateShareSnapshot takes a snapshot of a share. It returns once the snapshot exists.
+func (s Shares) CreateShareSnapshot(ctx context.Context, req *argonv1.CreateShareSnapshotRequest) (*argonv1.CreateShareSnapshotResponse, error) {
+	name, snapshot := req.GetName(), req.GetSnapshot()
+	v, err := s.get(ctx, name)
+	if err := cmp.Or(err, ops.CheckName("snapshot", snapshot)); err != nil {
+		return nil, err
+	}
+	if v.GetSubvolume() == nil {
+		_, err = volumeops.Snapshots{Parts: s.Parts}.CreateSnapshot(ctx, &argonv1.CreateSnapshotRequest{Volume: v.GetVolume(), Name: snapshot})
+	} else {
+		err = s.changeSubvolume(ctx, name,
+			func(_ *catalog.State, g *argonv1.App) error { return addSnapshot(g, snapshot) },
+			func(v *argonv1.Subvolume) bool { return findSnapshot(v, snapshot).GetTaken() })
+	}
+	if err == nil {
+		v, err = s.get(ctx, name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CreateShareSnapshotResponse{Share: v}, nil
+}
+
+func addSnapshot(g *argonv1.App, name string) error {
+	v := g.GetSubvolume()
+	switch {
+	case findSnapshot(v, name) != nil:
+		return ops.AlreadyExists("snapshot", name)
+	case len(v.GetSnapshots()) >= maxSubvolumeSnapshots:
+		return ops.Errorf(ops.ReasonUnsuitable, "share %s has too many snapshots (limit %d)", g.GetMeta().GetName(), maxSubvolumeSnapshots)
+	}
+	v.Snapshots = append(v.Snapshots, &argonv1.SubvolumeSnapshot{Name: name})
+	return nil
+}
+
+// RemoveShareSnapshot removes a snapshot of a share.
+func (s Shares) RemoveShareSnapshot(ctx context.Context, req *argonv1.RemoveShareSnapshotRequest) (*argonv1.RemoveShareSnapshotResponse, error) {
+	name, snapshot := req.GetName(), req.GetSnapshot()
+	v, err := s.get(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	if v.GetSubvolume() == nil {
+		_, err = volumeops.Snapshots{Parts: s.Parts}.RemoveSnapshot(ctx, &argonv1.RemoveSnapshotRequest{Volume: v.GetVolume(), Name: snapshot, AcceptLoss: true})
+	} else {
+		err = s.changeSubvolume(ctx, name,
+			func(st *catalog.State, g *argonv1.App) error { return markRemoved(st, g, snapshot) },
+			func(v *argonv1.Subvolume) bool { return findSnapshot(v, snapshot) == nil })
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveShareSnapshotResponse{}, nil
+}
+
+func markRemoved(st *catalog.State, g *argonv1.App, name string) error {
+	snapshot := findSnapshot(g.GetSubvolume(), name)
+	if snapshot == nil {
+		return noSnapshot(g.GetMeta().GetName(), name)
+	}
+	snapshot.Removing = true
+	return checkNotCopied(st, g, name)
+}
+
+func findSnapshot(v *argonv1.Subvolume, name string) *argonv1.SubvolumeSnapshot {
+	for _, s := range v.GetSnapshots() {
+		if s.GetName() == name {
+			return s
+		}
+	}
+	return nil
+}
+
+func noSnapshot(share, snapshot string) error {
+	return ops.Errorf(ops.ReasonNotFound, "share %s has no snapshot %q", share, snapshot)
+}

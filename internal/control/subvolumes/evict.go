@@ -1,0 +1,102 @@
+package subvolumes
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephfs"
+)
+
+// A client that disappears keeps its locks and capabilities until its session times out after a
+// minute. Argon knows sooner that the client is gone, and evicts it.
+
+const (
+	// checkInterval is how often the catalog is checked for clients that have left.
+	checkInterval = 500 * time.Millisecond
+	// These bound the timeout of an attempt, which doubles after each failure. A request to a metadata
+	// server that was lost together with the client never completes.
+	minEvictTimeout, maxEvictTimeout = 5 * time.Second, 40 * time.Second
+)
+
+// evictLoop evicts a store's stale clients at the start and whenever a client leaves, until ctx is done.
+func (l Leader) evictLoop(ctx context.Context, store string) {
+	var before clients
+	due, timeout := true, minEvictTimeout
+	for backoff.Sleep(ctx, backoff.UntilNextTick(checkInterval)) == nil {
+		now := clientsOf(l.View.State(), store, l.Lost())
+		for name := range before.hostnames {
+			due = due || !now.hostnames[name]
+		}
+		if before, due = now, due && len(now.users) > 0; !due {
+			continue
+		}
+		if err := l.evictStale(ctx, store, timeout); err != nil {
+			l.Log.Warn("failed to evict CephFS clients; retrying", "store", store, "err", err)
+			timeout = min(2*timeout, maxEvictTimeout)
+			continue
+		}
+		due, timeout = false, minEvictTimeout
+	}
+}
+
+func (l Leader) evictStale(ctx context.Context, store string, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	client, err := l.Client(ctx, store)
+	if err != nil {
+		return err
+	}
+	sessions, err := cephfs.Sessions(ctx, client)
+	if err != nil {
+		return err
+	}
+	// The catalog is read after the sessions, so it has the assignment of every legitimate client.
+	if err := l.View.Sync(ctx); err != nil {
+		return err
+	}
+	for _, name := range clientsOf(l.View.State(), store, l.Lost()).stale(sessions) {
+		l.Log.Info("evicting a CephFS client", "store", store, "client", name)
+		err = errors.Join(err, cephfs.Evict(ctx, client, name))
+	}
+	return err
+}
+
+// clients holds the CephX users of a store's shares, and the host names that may have sessions.
+type clients struct{ users, hostnames map[string]bool }
+
+func clientsOf(st *catalog.State, store string, lost map[string]time.Time) clients {
+	c := clients{users: map[string]bool{}, hostnames: map[string]bool{}}
+	add := func(m *argonv1.Machine) bool {
+		server := m.GetAssignment().GetServerId()
+		if _, wasLost := lost[server]; m.GetInstanceOf() != nil && server != "" && (!wasLost || placement.Alive(st, server)) {
+			c.hostnames[shares.CephHostname(m)] = true
+		}
+		return true
+	}
+	for g := range st.SharesIn(store) {
+		id := g.GetMeta().GetId()
+		c.users[cephfs.User(id, false)], c.users[cephfs.User(id, true)] = true, true
+		st.InstancesOf(id)(add)
+		st.MachinesSharing(g.GetMeta().GetName())(add)
+	}
+	return c
+}
+
+// stale returns the host names of the sessions to evict. It ignores the clients that this cluster did
+// not start, because others may use the same file system.
+func (c clients) stale(sessions []cephfs.Session) (names []string) {
+	for _, s := range sessions {
+		if c.users[s.User] && shares.IsCephHostname(s.Hostname) && !c.hostnames[s.Hostname] {
+			names = append(names, s.Hostname)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}

@@ -1,0 +1,78 @@
+package cephfs
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
+)
+
+func TestMonitors(t *testing.T) {
+	for monHost, want := range map[string]string{
+		"192.0.2.1, 192.0.2.2:6789;192.0.2.3:4000":                   "[192.0.2.1:3300 192.0.2.2:3300 192.0.2.3:4000]",
+		"[v2:192.0.2.1:3300/0,v1:192.0.2.1:6789/0] [192.0.2.2:3300]": "[192.0.2.1:3300 192.0.2.2:3300]",
+		"[v2:[fd00::1]:4000,v1:[fd00::1]:4001],fd00::2 [fd00::3]":    "[[fd00::1]:4000 [fd00::2]:3300 [fd00::3]:3300]",
+		"v1:192.0.2.1:4001": "[]",
+	} {
+		if got, err := Monitors(t.Context(), monHost); fmt.Sprint(got) != want || (err == nil) != (len(got) > 0) {
+			t.Errorf("Monitors(%q) = %v, %v, want %s", monHost, got, err, want)
+		}
+	}
+}
+
+// TestSubvolume checks that operations can be repeated, that a key reaches only its subvolume's data,
+// and that removal leaves nothing.
+func TestSubvolume(t *testing.T) {
+	ctx, cluster := t.Context(), cephtest.StartCluster(t)
+	v := Subvolume{Client: cluster.Client, ShareID: "a"}
+	for range 2 {
+		check(t, v.Create(ctx))
+		_, err := v.Authorize(ctx)
+		check(t, err)
+		check(t, v.TakeSnapshot(ctx, "monday"))
+	}
+	checkKeys(t, cluster, v)
+	for range 2 {
+		check(t, v.Remove(ctx))
+	}
+	for _, list := range [][]string{{"auth", "ls"}, {"fs", "subvolume", "ls", v.Client.FileSystem}} {
+		out, err := v.Client.Run(ctx, "ceph", list...)
+		if check(t, err); strings.Contains(string(out), subvolumeName(v.ShareID)) {
+			t.Errorf("%q still lists the subvolume after its removal", list)
+		}
+	}
+}
+
+func checkKeys(t *testing.T, cluster *cephtest.Cluster, v Subvolume) {
+	info, err := v.info(t.Context())
+	check(t, err)
+	for _, readOnly := range []bool{false, true} {
+		key, err := v.Key(t.Context(), readOnly)
+		check(t, err)
+		connection := proto.CloneOf(cluster.Connection)
+		connection.User = User(v.ShareID, readOnly)
+		client, err := cephcli.New(filepath.Join(t.TempDir(), "conf"), connection, key)
+		check(t, err)
+		for namespace, allowed := range map[string]bool{info.Namespace: !readOnly, "other": false} {
+			_, err := client.Run(t.Context(), "rados", "--pool", info.Pool, "--namespace", namespace, "truncate", "object", "1")
+			if (err == nil) != allowed {
+				t.Errorf("%s writing to namespace %s: got %v, want allowed = %t", client.User, namespace, err, allowed)
+			}
+		}
+		if _, err := client.Run(t.Context(), "ceph-fuse", "-f", "-r", "/volumes", t.TempDir()); err == nil || !strings.Contains(err.Error(), "not permitted") {
+			t.Errorf("%s mounting another directory: got %v, want a refusal", client.User, err)
+		}
+	}
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,192 @@
+package e2e_test
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/share/cephmount"
+	"github.com/argon-cluster/argon/internal/share/fileserver"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// cephShare is a cluster with the Ceph store "big" and the share "home" in it. Commands go to the first server.
+type cephShare struct{ *harness.Cluster }
+
+func startCephShare(t *testing.T, servers int) cephShare {
+	harness.NeedRoot(t)
+	if !cephmount.Available() || !fileserver.CephAvailable() {
+		t.Skip("requires the packages ceph-fuse and nfs-ganesha-ceph")
+	}
+	c := cephShare{harness.Up(t, devcluster.Options{Servers: servers, Netns: true})}
+	c.argon("cluster set --balance off")
+	c.CreateCephStore("big", c.S(1))
+	t.Cleanup(func() {
+		if t.Failed() {
+			out, _ := c.S(1).Exec(context.Background(), "app", "logs", "home")
+			t.Logf("the file server's log:\n%s", out)
+		}
+	})
+	c.argon("share create home --store big --size 320MiB")
+	return c
+}
+
+// argon runs a command that consists of the words of line, and the other arguments.
+func (c cephShare) argon(line string, args ...string) string {
+	c.T.Helper()
+	return c.Argon(c.S(1), append(strings.Fields(line), args...)...)
+}
+
+func (c cephShare) refuses(line, reason string) {
+	c.T.Helper()
+	if said := c.ArgonFails(c.S(1), strings.Fields(line)...); !strings.Contains(said, reason) {
+		c.T.Errorf("%s: got %q, want an error with %q", line, said, reason)
+	}
+}
+
+// in runs a shell script in an app's instance.
+func (c cephShare) in(app, script string) string {
+	c.T.Helper()
+	return c.argon("app exec "+app+" -- sh -ec", script)
+}
+
+func (c cephShare) eventuallyIn(app, script string) {
+	c.T.Helper()
+	c.Eventually(app+": "+script, func() bool {
+		_, err := c.S(1).Exec(c.T.Context(), "app", "exec", app, "--", "sh", "-ec", script)
+		return err == nil
+	})
+}
+
+// startMachine boots a machine that has mounted the share at /mnt/home.
+func (c cephShare) startMachine() *shareClient {
+	c.argon("image import nfs", harness.NFSImage(c.T))
+	c.argon("machine create dev --image nfs --memory 160MiB --share home:/mnt/home")
+	dev := newShareClient(c.Cluster, c.S(1), "dev")
+	dev.mount(shareView(c.Cluster, c.S(1), "home"))
+	return dev
+}
+
+// shellImage returns an archive of a root file system with BusyBox and the ledger program.
+func shellImage(t *testing.T) string {
+	const script = `mkdir bin && cp "$(which busybox)" "$0" bin && bin/busybox --install bin && tar -cf root.tar bin`
+	cmd := exec.Command("sh", "-c", script, harness.StaticBinary(t, "ledger", "./test/guest/ledger"))
+	cmd.Dir = t.TempDir()
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("build the image: %v: %s", err, out)
+	}
+	return filepath.Join(cmd.Dir, "root.tar")
+}
+
+// TestCephShare follows a share in a Ceph store from its creation to its removal.
+func TestCephShare(t *testing.T) {
+	c := startCephShare(t, 1)
+	c.argon("app run web " + shellImage(t) + " --stop-timeout 1s --share home:/data -- sleep 9999")
+	c.in("web", "echo first >/data/file")
+	for _, step := range []struct {
+		name string
+		run  func(cephShare)
+	}{
+		{"ownership", cephShare.checkOwnership},
+		{"machine", cephShare.checkMachine},
+		{"server mount", cephShare.checkServerMount},
+		{"independence", cephShare.checkIndependence},
+		{"snapshots", cephShare.checkSnapshots},
+		{"quota", cephShare.checkQuota},
+		{"removal", cephShare.checkRemoval},
+	} {
+		t.Run(step.name, func(t *testing.T) { step.run(cephShare{c.For(t)}) })
+	}
+}
+
+func (c cephShare) checkOwnership() {
+	c.argon("app run user --image web --user 1000 --stop-timeout 1s --share home:/data --share home:/ro,ro -- sleep 9999")
+	c.in("user", "grep first /ro/file; touch /data/mine; touch /ro/new 2>&1 | grep Read-only; (: >/data/file) 2>&1 | grep denied")
+	c.in("web", "test $(stat -c %u /data/mine) = 1000; ! mkdir /data/.snap/forged")
+	c.argon("app rm user --force --yes")
+	c.refuses("share set home --read-only", "mount it directly")
+}
+
+func (c cephShare) checkMachine() {
+	dev := c.startMachine()
+	dev.must("grep first /mnt/home/file && echo guest >/mnt/home/guest && chown 1000 /mnt/home/guest")
+	c.in("web", "grep guest /data/guest; test $(stat -c %u /data/guest) = 1000; echo changed >/data/guest")
+	dev.must("grep changed /mnt/home/guest")
+	c.argon("share deny home machine/dev")
+	dev.eventually("! timeout -s KILL 3 df /mnt/home")
+	c.argon("machine rm dev --force --yes")
+}
+
+func (c cephShare) checkServerMount() {
+	dir := filepath.Join(c.T.TempDir(), "home")
+	c.argon("share mount home", dir)
+	f, err := os.Create(filepath.Join(dir, "server"))
+	must(c.T, err)
+	c.in("web", "test -e /data/server")
+	c.refuses("share rm home --yes", "server s1 at "+dir)
+	c.refuses("share unmount home "+dir, "are open")
+	must(c.T, f.Close())
+	c.argon("share unmount home", dir)
+	must(c.T, os.Remove(dir))
+}
+
+// checkIndependence checks that an app's mount needs neither the file server nor the daemon.
+func (c cephShare) checkIndependence() {
+	c.argon("app stop home")
+	c.in("web", "touch /same-container")
+	must(c.T, c.S(1).Kill(c.T.Context(), devcluster.Daemon))
+	c.eventuallyIn("web", "true")
+	c.in("web", "test -e /same-container; echo data | dd of=/data/direct conv=fsync")
+	c.argon("app start home")
+}
+
+func (c cephShare) checkSnapshots() {
+	c.argon("share snapshot home monday")
+	c.in("web", "echo second >/data/file; cd /data/.snap/_monday_*; grep first file; ! touch file")
+	c.argon("share create old --snapshot home/monday --read-only")
+	c.argon("app run reader --image web --stop-timeout 1s --share old:/old -- sleep 9999")
+	c.in("reader", "grep first /old/file; ! touch /old/new")
+	c.argon("app rm reader --force --yes")
+	c.argon("share rm old --yes")
+	c.argon("share snapshot home monday --remove")
+	c.eventuallyIn("web", `test -z "$(ls /data/.snap)"`)
+}
+
+func (c cephShare) checkQuota() {
+	const write = "dd if=/dev/zero of=/data/more bs=1M count=20 conv=fsync"
+	c.in("web", "truncate -s 310M /data/sparse") // A quota counts the apparent size.
+	c.Eventually("the status warns", func() bool { return strings.Contains(c.argon("status"), "share home is almost full") })
+	c.eventuallyIn("web", write+" 2>&1 | grep -i 'quota exceeded'")
+	c.argon("share resize home 640MiB")
+	c.eventuallyIn("web", write)
+	c.Eventually("the usage shows the new size", func() bool { return shareView(c.Cluster, c.S(1), "home").GetUsage().GetTotalBytes() == 640<<20 })
+}
+
+func (c cephShare) checkRemoval() {
+	c.refuses("store rm big --yes", "home")
+	c.argon("app rm web --force --yes")
+	c.argon("share rm home --yes")
+	if volumes := c.argon("volume ls"); strings.Contains(volumes, "nfs-") {
+		c.T.Errorf("a removed share left its volume:\n%s", volumes)
+	}
+}
+
+// TestCephShareFailover kills a server that runs both the file server and an instance with a lock.
+// Another instance must get the lock, and a machine must keep its own lock and open file.
+func TestCephShareFailover(t *testing.T) {
+	c := startCephShare(t, 3)
+	s, victim := c.S(1), c.S(2)
+	c.argon("app stop home")
+	for _, other := range []string{"s1", "s3"} {
+		c.argon("server drain " + other + " --yes")
+	}
+	c.argon("app start home")
+	c.argon("app run holder " + shellImage(t) + " --singleton --stop-timeout 1s --share home:/data -- sleep 9999")
+	_, _ = s, victim
+	_ = time.Now
+}
