@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/keyrotation"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/control/subvolumes"
 )
 
 // runMember runs the components of a cluster member, and stops them in dependency order. The agent
@@ -165,6 +166,9 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	g.Go(func() error { return links.Run(ctx) })
 	stores := cephstore.Leader{Catalog: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Emit: m.events.Put, Now: time.Now, Log: s.Log}
 	g.Go(func() error { return stores.Run(ctx) })
+	g.Go(func() error {
+		return subvolumes.Leader{Store: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Log: s.Log}.Run(ctx)
+	})
 	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
 	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })

@@ -36,6 +36,7 @@ func (p paths) cephSockets() string  { return filepath.Join(p.runDir, "ceph-sock
 func (p paths) images() string       { return filepath.Join(p.dir, "images") }
 func (p paths) volumes() string      { return filepath.Join(p.dir, "volumes") }
 func (p paths) local() string        { return filepath.Join(p.volumes(), localDir) }
+func (p paths) serverMounts() string { return filepath.Join(p.runDir, "mounts") }
 func (p paths) spool() string        { return filepath.Join(p.dir, "spool") }
 func (p paths) kernel() string       { return filepath.Join(p.dir, "kernel") }
 func (p paths) apps() string         { return filepath.Join(p.dir, "apps") }
