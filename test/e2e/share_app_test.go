@@ -13,6 +13,13 @@ import (
 //go:embed testdata/app-shares.sh
 var appSharesScript string
 
+// shareHostModules lists the kernel modules of an emulated server that serves or mounts shares.
+var shareHostModules = []string{
+	"crc32c_generic", "xfs", "nfsv4", "veth", "bridge", "vxlan", "tun", "dummy", "sch_tbf",
+	"nft_ct", "nft_chain_nat", "nft_nat", "nft_masq", "nft_limit", "nft_connlimit", "nft_hash", "nft_fib_inet",
+	"nft_reject_inet", "nft_reject_bridge", "nft_meta_bridge", "nf_conntrack_bridge", "nf_conntrack_netlink",
+}
+
 // TestAppSharesOnDebian checks that app instances can use a share, and that a stopped share does
 // not prevent their removal. It runs a single-server cluster on Debian's kernel, because containers
 // use their host's NFS client, which the local kernel may lack.
@@ -30,12 +37,8 @@ func TestAppSharesOnDebian(t *testing.T) {
 			harness.Binary(t), harness.StaticBinary(t, "dial", "./test/guest/dial"),
 			"runc", "mkfs.ext4", "e2fsck", "resize2fs", "mkfs.xfs", "setpriv",
 		},
-		Files: []string{"/usr/bin/ganesha.nfsd", backend, "/etc/netconfig", "/lib/x86_64-linux-gnu/libgcc_s.so.1"},
-		Modules: []string{
-			"crc32c_generic", "xfs", "nfsv4", "veth", "bridge", "vxlan", "tun", "dummy", "sch_tbf",
-			"nft_ct", "nft_chain_nat", "nft_nat", "nft_masq", "nft_limit", "nft_connlimit", "nft_hash", "nft_fib_inet",
-			"nft_reject_inet", "nft_reject_bridge", "nft_meta_bridge", "nf_conntrack_bridge", "nf_conntrack_netlink",
-		},
+		Files:   []string{"/usr/bin/ganesha.nfsd", backend, "/etc/netconfig", "/lib/x86_64-linux-gnu/libgcc_s.so.1"},
+		Modules: shareHostModules,
 		Timeout: 15 * time.Minute, RealTime: true,
 	}
 	t.Log(host.Run(t, appSharesScript))

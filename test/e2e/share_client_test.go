@@ -13,15 +13,12 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// shareClient is the console of a guest that was booted from harness.NFSImage.
+// shareClient is the console of a guest that was booted from harness.NFSImage or
+// harness.ShareClientImage.
 type shareClient struct {
 	*harness.Console
 	c    *harness.Cluster
 	name string
-	// commands counts the commands that were run, so that each result can be recognized.
-	commands int
-	// run names this client's ledger program. The console also shows the output of later boots.
-	run string
 }
 
 // newShareClient waits until a guest has its address, and gives the guest its own host name, by
@@ -37,10 +34,7 @@ func newShareClient(c *harness.Cluster, s *devcluster.Server, name string) *shar
 // succeeds runs a shell command in the guest, and reports whether it exited with 0.
 func (k *shareClient) succeeds(command string) bool {
 	k.c.T.Helper()
-	k.commands++
-	id := fmt.Sprintf("%p.%d", k, k.commands)
-	k.Send(fmt.Sprintf("%s; echo %s exited $?.\n", command, id))
-	return k.Find(regexp.QuoteMeta(id) + ` exited (\d+)\.`)[1] == "0"
+	return k.Succeeds(command)
 }
 
 func (k *shareClient) must(command string) {
@@ -62,6 +56,20 @@ func (k *shareClient) mount(v *argonv1.ShareView) {
 	k.eventually(fmt.Sprintf("mkdir -p %s && mount -t %s -o %s %s %[1]s", m.Path, share.FileSystemType, m.Options(), m.Source()))
 }
 
+// ledgerRun is one run of the program in test/guest/ledger.
+type ledgerRun struct {
+	c *harness.Cluster
+	// name identifies the run's lines in the output, which other runs may also write to.
+	name   string
+	output func() []byte
+}
+
+// startLedger runs the ledger program on the console, which accepts no more commands afterwards.
+func (k *shareClient) startLedger(dir, name string) *ledgerRun {
+	k.Send("ledger " + dir + " " + name + "\n")
+	return &ledgerRun{c: k.c, name: name, output: k.Output}
+}
+
 // ack is a record that the ledger program has reported as synced.
 type ack struct {
 	number int
@@ -70,14 +78,14 @@ type ack struct {
 
 var ledgerFailure = regexp.MustCompile(`ledger failed: .*\n`)
 
-// acks returns the records that the guest has reported. It fails the test if the guest saw an error.
-func (k *shareClient) acks() (list []ack) {
-	k.c.T.Helper()
-	out := string(k.Output())
+// acks returns the records that the program has reported. It fails the test if the program saw an error.
+func (r *ledgerRun) acks() (list []ack) {
+	r.c.T.Helper()
+	out := string(r.output())
 	if failure := ledgerFailure.FindString(out); failure != "" {
-		k.c.T.Fatalf("%s: %s", k.name, failure)
+		r.c.T.Fatalf("%s: %s", r.name, failure)
 	}
-	for _, m := range regexp.MustCompile(k.run+` acked (\d+) after (\d+) ms`).FindAllStringSubmatch(out, -1) {
+	for _, m := range regexp.MustCompile(r.name+` acked (\d+) after (\d+) ms`).FindAllStringSubmatch(out, -1) {
 		number, _ := strconv.Atoi(m[1])
 		ms, _ := strconv.Atoi(m[2])
 		list = append(list, ack{number, time.Duration(ms) * time.Millisecond})
@@ -85,16 +93,16 @@ func (k *shareClient) acks() (list []ack) {
 	return list
 }
 
-// awaitAcks waits until the guest has reported several more records.
-func (k *shareClient) awaitAcks() {
-	k.c.T.Helper()
-	want := len(k.acks()) + 3
-	k.c.Eventually(k.name+" appends records", func() bool { return len(k.acks()) >= want })
+// awaitAcks waits until the program has reported several more records.
+func (r *ledgerRun) awaitAcks() {
+	r.c.T.Helper()
+	want := len(r.acks()) + 3
+	r.c.Eventually(r.name+" appends records", func() bool { return len(r.acks()) >= want })
 }
 
 // longestStall returns the longest time that a record took, ignoring the first "skip" records.
-func (k *shareClient) longestStall(skip int) (longest time.Duration) {
-	for _, a := range k.acks()[skip:] {
+func (r *ledgerRun) longestStall(skip int) (longest time.Duration) {
+	for _, a := range r.acks()[skip:] {
 		longest = max(longest, a.took)
 	}
 	return longest

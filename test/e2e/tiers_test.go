@@ -33,6 +33,8 @@ var quickTier = []string{
 var longTier = []string{
 	// Installers and whole operating systems.
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
+	// Shares with Debian guests as clients.
+	"TestFullShare", "TestShareSuites",
 	// Several power cycles of a whole cluster.
 	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults",
 	// These tests run inside an emulated machine that acts as the server.

@@ -2,6 +2,7 @@ package harness
 
 import (
 	"bytes"
+	"crypto/rand"
 	"io"
 	"os/exec"
 	"regexp"
@@ -80,6 +81,14 @@ func (k *Console) Find(pattern string) (found []string) {
 		return found != nil
 	})
 	return found
+}
+
+// Succeeds runs a shell command in the guest, and reports whether it exited with 0.
+func (k *Console) Succeeds(command string) bool {
+	k.c.T.Helper()
+	id := rand.Text()[:8] // The output may include the results of earlier consoles.
+	k.Send(command + "; echo " + id + " exited $?.\n")
+	return k.Find(id + ` exited (\d+)\.`)[1] == "0"
 }
 
 // Output returns the console output so far.

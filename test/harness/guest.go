@@ -31,6 +31,13 @@ func NFSImage(t testing.TB) string {
 	return build(t, "tiny.sh", "nfs.img", "nfs")
 }
 
+// ShareClientImage returns the path of a Debian image with the NFS client, the program in
+// test/guest/ledger, fio, stress-ng, git and SQLite. The guest runs a shell on its console.
+func ShareClientImage(t testing.TB) string {
+	t.Helper()
+	return build(t, "share-client.sh", "share-client.img")
+}
+
 // UEFIImage builds the UEFI variant of the minimal test guest image (see TinyImage) and returns its
 // path.
 func UEFIImage(t testing.TB) string {

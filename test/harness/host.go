@@ -12,8 +12,13 @@ import (
 	"time"
 )
 
-// hostTimeout is the default of DebianHost.Timeout.
-const hostTimeout = 3 * time.Minute
+const (
+	hostEmulator = "qemu-system-x86_64"
+	// hostTimeout is the default of DebianHost.Timeout.
+	hostTimeout = 3 * time.Minute
+	// scriptEnded precedes the script's exit code in the host's output.
+	scriptEnded = "the script has ended with "
+)
 
 // OnDebian runs a shell script as root on an emulated host with Debian's kernel, which has modules
 // that the local kernel may lack. The final arguments are the names or paths of local executables
@@ -44,6 +49,19 @@ type DebianHost struct {
 // script exits with 0.
 func (h DebianHost) Run(t testing.TB, script string) string {
 	t.Helper()
+	args := h.arguments(t, script)
+	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Timeout, hostTimeout))
+	defer cancel()
+	out, err := exec.CommandContext(ctx, hostEmulator, args...).CombinedOutput()
+	if said := string(out); err != nil || !strings.Contains(said, scriptEnded+"0") {
+		t.Fatalf("on Debian's kernel: %v\n%s", fmt.Sprint(err), said)
+	}
+	return string(out)
+}
+
+// arguments builds the host's initramfs, and returns the emulator's arguments.
+func (h DebianHost) arguments(t testing.TB, script string) []string {
+	t.Helper()
 	dir := t.TempDir()
 	file, initial := filepath.Join(dir, "script"), filepath.Join(dir, "initial")
 	if err := os.WriteFile(file, []byte(script), 0o600); err != nil {
@@ -62,8 +80,6 @@ func (h DebianHost) Run(t testing.TB, script string) string {
 	if err != nil || len(images) != 1 {
 		t.Fatalf("want exactly one kernel in %s, got %v, %v", kernel, images, err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Timeout, hostTimeout))
-	defer cancel()
 	qemu := []string{
 		"-accel", "tcg,thread=single", "-cpu", "max,la57=off", "-m", "2048",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-kernel", images[0], "-initrd", initial,
@@ -72,10 +88,5 @@ func (h DebianHost) Run(t testing.TB, script string) string {
 	if !h.RealTime {
 		qemu = append(qemu, "-icount", "shift=0,sleep=off")
 	}
-	out, err := exec.CommandContext(ctx, "qemu-system-x86_64", qemu...).CombinedOutput()
-	const end = "the script has ended with "
-	if said := string(out); err != nil || !strings.Contains(said, end+"0") {
-		t.Fatalf("on Debian's kernel: %v\n%s", fmt.Sprint(err), said)
-	}
-	return string(out)
+	return qemu
 }

@@ -1,7 +1,9 @@
 // Command ledger appends numbered records to a file on a share that other clients append to as
 // well. It runs until it is killed or until an operation fails.
 //
-//	ledger DIR NAME
+//	ledger DIR [NAME]
+//
+// NAME defaults to the host name.
 //
 // Each record is written under an fcntl lock and synced before it is reported on standard output as
 // "NAME acked NUMBER after MILLISECONDS ms". The number is the count of earlier records, so a lost
@@ -9,7 +11,9 @@
 package main
 
 import (
+	"cmp"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -19,15 +23,20 @@ import (
 
 const (
 	recordSize = 32
-	pause      = 100 * time.Millisecond
+	pause      = 300 * time.Millisecond
 )
 
 func main() {
-	if len(os.Args) != 3 {
-		fmt.Println("usage: ledger DIR NAME")
+	flag.Parse()
+	if flag.NArg() < 1 || flag.NArg() > 2 {
+		fmt.Println("usage: ledger DIR [NAME]")
 		os.Exit(2)
 	}
-	fmt.Println("ledger failed:", run(os.Args[1], os.Args[2]))
+	host, err := os.Hostname()
+	if err == nil {
+		err = run(flag.Arg(0), cmp.Or(flag.Arg(1), host))
+	}
+	fmt.Println("ledger failed:", err)
 	os.Exit(1)
 }
 
@@ -62,7 +71,7 @@ func appendRecord(f *os.File, name string) (number int64, err error) {
 	if _, err := f.WriteAt(fmt.Appendf(nil, "%10d %20s\n", number, name), number*recordSize); err != nil {
 		return 0, err
 	}
-	time.Sleep(pause / 2) // makes it likely that a fault finds the lock held
+	time.Sleep(pause / 6) // makes it likely that a fault finds the lock held
 	if err := f.Sync(); err != nil {
 		return 0, err
 	}
@@ -71,7 +80,7 @@ func appendRecord(f *os.File, name string) (number int64, err error) {
 
 // setLock polls for the lock, because a blocked NFS client may sleep for up to 30 seconds.
 func setLock(f *os.File, kind int16) error {
-	for ; ; time.Sleep(pause / 4) {
+	for ; ; time.Sleep(pause / 6) {
 		err := syscall.FcntlFlock(f.Fd(), syscall.F_SETLK, &syscall.Flock_t{Type: kind})
 		if !errors.Is(err, syscall.EAGAIN) && !errors.Is(err, syscall.EINTR) {
 			return os.NewSyscallError("fcntl", err)
