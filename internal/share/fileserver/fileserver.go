@@ -58,10 +58,12 @@ func Run(ctx context.Context, o Options) error {
 	case <-ctx.Done():
 		return nil
 	}
-	if err := records.releaseReserve(); err != nil {
+	saved, err := records.open()
+	if err != nil {
 		return err
 	}
-	if err := records.prune(first); err != nil {
+	defer saved.close()
+	if err := records.restore(saved, liveRecordsDir, first); err != nil {
 		return err
 	}
 	if err := configure(first, records); err != nil {
@@ -71,9 +73,17 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	defer server.kill()
-	running.Go(func() { records.keepReserve(ctx) })
-	return errors.Join(supervise(ctx, server, exports, records), records.forgetPlacement())
+	// The records are saved until Ganesha has exited, and Ganesha must not run if they cannot be.
+	persist, stopPersisting := context.WithCancel(context.WithoutCancel(ctx))
+	persisted := make(chan error, 1)
+	running.Go(func() {
+		defer cancel()
+		persisted <- persistRecords(persist, liveRecordsDir, saved)
+	})
+	err = supervise(ctx, server, exports, records)
+	server.kill()
+	stopPersisting()
+	return errors.Join(err, <-persisted, records.forgetPlacement())
 }
 
 // supervise applies new exports to a running Ganesha until it fails or ctx is done.

@@ -56,15 +56,18 @@ func TestPrune(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			want, err := []string{external, split}, r.savePlacement(exportOn("a", "a"))
+			want, err := []string{external, split + "def)"}, r.savePlacement(exportOn("a", "a"))
 			if orderly {
 				want, err = append(want, workload), errors.Join(err, r.forgetPlacement())
 			}
-			if err := errors.Join(err, r.prune(exportOn("b", "c"))); err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
+			saved, err := r.open()
+			must(t, err)
+			defer saved.close()
+			root := t.TempDir()
+			must(t, r.restore(saved, root, exportOn("b", "c")))
 			var kept []string
-			entries, _ := os.ReadDir(dir)
+			entries, _ := os.ReadDir(filepath.Join(root, currentRecords))
 			for _, e := range entries {
 				kept = append(kept, e.Name())
 			}

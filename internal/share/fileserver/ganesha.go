@@ -24,9 +24,10 @@ const (
 	ganeshaPath = "/usr/bin/ganesha.nfsd"
 	configPath  = "/etc/ganesha.conf"
 
-	// leaseSeconds is the NFS lease time. A client that is silent for longer loses its locks. Linux
-	// clients also derive their TCP timeout from it, so it bounds how late they notice a failover.
-	leaseSeconds = 6
+	// leaseSeconds is the NFS lease time. A client that is silent for longer loses its locks. An idle
+	// Linux client can be silent for 5 s plus a third of the lease (fs/nfs/nfs4renewd.c), and
+	// Ganesha's clock can expire a lease 1 s early, so a lease below 10 s is unsafe.
+	leaseSeconds = 11
 	// graceSeconds is how long a restarted Ganesha waits for clients to reclaim their locks. The
 	// grace period ends earlier once every recorded client has done so, so a generous value costs
 	// time only if a client has disappeared.
@@ -81,7 +82,7 @@ func ganeshaConfig(e share.Export) string {
 		}
 		fmt.Fprintf(&clients, "\tCLIENT { Clients = %s; Protocols = 4; Access_Type = %s; }\n", ganeshaPrefix(c.Prefix), access)
 	}
-	return fmt.Sprintf(configTemplate, share.Port, pluginDir(), leaseSeconds, graceSeconds, path.Join(share.VolumeDir, recoveryDir),
+	return fmt.Sprintf(configTemplate, share.Port, pluginDir(), leaseSeconds, graceSeconds, liveRecordsDir,
 		cacheEntries, path.Join(share.VolumeDir, exportDir), squash, clients.String())
 }
 

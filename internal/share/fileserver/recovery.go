@@ -27,7 +27,7 @@ import (
 // server was killed.
 const placementFile = "placement.json"
 
-// recovery manages the directory that holds Ganesha's recovery records.
+// recovery manages the directory on the volume that holds the saved records and the placement.
 type recovery struct {
 	dir string
 	log *slog.Logger
@@ -50,35 +50,40 @@ func (r recovery) forgetPlacement() error {
 	return os.RemoveAll(filepath.Join(r.dir, placementFile))
 }
 
-// prune removes the records of the clients that cannot reclaim, given the current export. It must
-// be called before Ganesha starts.
-func (r recovery) prune(now share.Export) error {
+// open opens the saved recovery records. It converts the layout of earlier versions, which kept
+// Ganesha's directories and a reserve of free space on the volume.
+func (r recovery) open() (*recordFile, error) {
+	if err := os.MkdirAll(r.dir, 0o700); err != nil {
+		return nil, fmt.Errorf("create the recovery directory: %w", err)
+	}
+	_ = os.Truncate(filepath.Join(r.dir, "reserve"), 0) // The file rarely exists.
+	saved, err := openRecordFile(filepath.Join(r.dir, "records"))
+	if err != nil || saved.sequence > 0 {
+		return saved, err
+	}
+	if saved.names, err = readRecords(r.dir); err != nil {
+		saved.close()
+		return nil, err
+	}
+	return saved, nil
+}
+
+// restore creates Ganesha's RecoveryRoot from the saved records, without those of the clients that
+// cannot reclaim, given the current export. It must be called before Ganesha starts.
+func (r recovery) restore(saved *recordFile, root string, now share.Export) error {
 	var before share.Export
 	if data, err := os.ReadFile(filepath.Join(r.dir, placementFile)); err == nil && json.Unmarshal(data, &before) != nil {
 		before = share.Export{}
 	}
-	for _, name := range []string{"v4recov", "v4old"} {
-		dir := filepath.Join(r.dir, name)
-		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return fmt.Errorf("create the recovery directory: %w", err)
-		}
-		entries, err := os.ReadDir(dir)
-		if err != nil {
-			return fmt.Errorf("read the recovery records: %w", err)
-		}
-		for _, entry := range entries {
-			path := filepath.Join(dir, entry.Name())
-			client, valid := parseRecord(recordName(os.DirFS(dir), entry.Name()))
-			if valid && entry.IsDir() && canReclaim(client, before, now) {
-				continue
-			}
-			r.log.Info("not waiting for a client that cannot reclaim its locks", "record", entry.Name())
-			if err := os.RemoveAll(path); err != nil {
-				return fmt.Errorf("remove a recovery record: %w", err)
-			}
+	var kept []string
+	for _, name := range saved.names {
+		if client, valid := parseRecord(name); valid && canReclaim(client, before, now) {
+			kept = append(kept, name)
+		} else {
+			r.log.Info("not waiting for a client that cannot reclaim its locks", "record", name)
 		}
 	}
-	return nil
+	return errors.Join(saved.save(kept), writeRecords(root, kept))
 }
 
 // maxRecordDepth exceeds the number of directories that a client ID of the maximum length needs.
@@ -112,14 +117,17 @@ func recordName(dir fs.FS, top string) string {
 	return ""
 }
 
+// maxRecordBytes exceeds the length of a record with the longest client ID in hexadecimal.
+const maxRecordBytes = 3000
+
 // recordPattern matches a record's name: ADDRESS-(LENGTH:CLIENT ID).
-var recordPattern = regexp.MustCompile(`^([0-9a-f.:]+)-\(([0-9]+):(.*)\)$`)
+var recordPattern = regexp.MustCompile(`^([0-9a-f.:]+)-\(([0-9]+):([^/]*)\)$`)
 
 // parseRecord returns the client's address from the name of a recovery record. Clients choose part
 // of the name, so a malformed record is reported as invalid and never reaches Ganesha's parser.
 func parseRecord(name string) (client netip.Addr, valid bool) {
 	parts := recordPattern.FindStringSubmatch(name)
-	if parts == nil || parts[2] != strconv.Itoa(len(parts[3])) {
+	if parts == nil || len(name) > maxRecordBytes || parts[2] != strconv.Itoa(len(parts[3])) {
 		return netip.Addr{}, false
 	}
 	client, err := netip.ParseAddr(parts[1])
