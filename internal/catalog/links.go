@@ -137,7 +137,7 @@ func machineLinks(m *argonv1.Machine) []string {
 	if id := m.GetInstanceOf().GetAppId(); id != "" {
 		links = append(links, toApp(id), toBoundServer(m.GetInstanceOf().GetServerId()))
 	}
-	links = slices.Concat(links, usedSecrets(m.GetSpec()), usedShares(m.GetSpec()))
+	links = slices.Concat(links, usedLinks(m.GetSpec()))
 	if id := m.GetAssignment().GetMove().GetFromServerId(); id != "" {
 		links = append(links, toOrigin(id))
 	}
@@ -191,29 +191,21 @@ func appLinks(g *argonv1.App) []string {
 	if g.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}
-	return slices.Concat(links, usedSecrets(g.GetSpec().GetTemplate()), usedShares(g.GetSpec().GetTemplate()))
+	return slices.Concat(links, usedLinks(g.GetSpec().GetTemplate()))
 }
 
 func secretLinks(s *argonv1.Secret) []string { return []string{toName(s.GetMeta().GetName())} }
 
-// usedShares returns one index key for each distinct share that a workload has access to.
-func usedShares(s *argonv1.MachineSpec) (links []string) {
-	for _, use := range s.GetShares() {
-		if link := toShare(use.GetName()); !slices.Contains(links, link) {
-			links = append(links, link)
-		}
-	}
-	return links
-}
-
-// usedSecrets returns one index key for each distinct secret that a machine or app instance uses.
-func usedSecrets(s *argonv1.MachineSpec) (links []string) {
+// usedLinks returns one index key for each distinct secret and share that a workload uses.
+func usedLinks(s *argonv1.MachineSpec) (links []string) {
 	for _, use := range s.GetContainer().GetSecrets() {
-		if link := toSecret(use.GetName()); !slices.Contains(links, link) {
-			links = append(links, link)
-		}
+		links = append(links, toSecret(use.GetName()))
 	}
-	return links
+	for _, use := range s.GetShares() {
+		links = append(links, toShare(use.GetName()))
+	}
+	slices.Sort(links)
+	return slices.Compact(links)
 }
 
 func storeLinks(s *argonv1.Store) []string { return []string{anyStore, toName(s.GetMeta().GetName())} }

@@ -20,14 +20,22 @@ import (
 // addBusServices mounts the Argon binary into the bus's container, and adds the sockets through
 // which the bus serves the NATS accounts of all apps.
 func (s *Services) addBusServices(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
+	if err := mountArgon(to, bus.BinaryPath); err != nil {
+		return err
+	}
+	to.Ports[bus.LinkPort] = bus.LinkName
+	sockets[bus.LinkName] = s.messages.ServeLinks
+	sockets[bus.AccountsName] = func(ctx context.Context, l net.Listener) error { return s.messages.ServeAccounts(ctx, l, s.accounts) }
+	return nil
+}
+
+// mountArgon mounts the running Argon executable at a path in a container.
+func mountArgon(to *containerdriver.Service, path string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find Argon executable: %w", err)
 	}
-	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: bus.BinaryPath, ReadOnly: true})
-	to.Ports[bus.LinkPort] = bus.LinkName
-	sockets[bus.LinkName] = s.messages.ServeLinks
-	sockets[bus.AccountsName] = func(ctx context.Context, l net.Listener) error { return s.messages.ServeAccounts(ctx, l, s.accounts) }
+	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: path, ReadOnly: true})
 	return nil
 }
 

@@ -3,11 +3,9 @@ package app
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"io"
 	"maps"
 	"net"
-	"os"
 	"reflect"
 	"slices"
 	"sync"
@@ -28,12 +26,10 @@ import (
 // addFileServerServices mounts the Argon binary and the host's NFS-Ganesha into a file server's
 // container, and adds the socket from which the file server learns its clients.
 func (s *Services) addFileServerServices(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error, m *argonv1.Machine) error {
-	self, err := os.Executable()
-	if err != nil {
-		return fmt.Errorf("find Argon executable: %w", err)
+	if err := mountArgon(to, share.BinaryPath); err != nil {
+		return err
 	}
 	to.FileServer, to.Command = true, []string{share.BinaryPath, "share", "serve"}
-	to.Mounts = append(to.Mounts, container.Mount{Source: self, Target: share.BinaryPath, ReadOnly: true})
 	for _, path := range fileserver.HostPaths() {
 		to.Mounts = append(to.Mounts, container.Mount{Source: path, Target: path, ReadOnly: true})
 	}

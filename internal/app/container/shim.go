@@ -85,12 +85,12 @@ func runContainer(dir string, log io.Writer) (_ Exit, err error) {
 		return Exit{}, err
 	}
 	k := &shimState{spec: o.Spec, log: log, exited: make(chan struct{})}
-	taken, lock, err := runc.AllocateUsers(filepath.Join(filepath.Dir(dir), usersFile), k.spec.ID)
-	if err != nil {
-		return Exit{}, err
-	}
-	defer lock.Close()
 	if !k.spec.UsesHostIDs() {
+		taken, lock, err := runc.AllocateUsers(filepath.Join(filepath.Dir(dir), usersFile), k.spec.ID)
+		if err != nil {
+			return Exit{}, err
+		}
+		defer lock.Close()
 		k.users = taken
 	}
 	kills, err := cgroup.OpenOOMKills()

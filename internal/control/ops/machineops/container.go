@@ -113,10 +113,16 @@ func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volu
 // GuardSecrets makes the transaction conflict if a secret that the spec uses is removed or updated
 // concurrently.
 func GuardSecrets(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
+	guardNamed(txn, s.GetContainer().GetSecrets(), func(name string) proto.Message { return catalog.Named(&st.Secrets, name) })
+}
+
+// guardNamed rewrites each distinct record that the uses name, so that the transaction conflicts
+// with any change to it. The find function returns a nil pointer for a record that does not exist.
+func guardNamed[U interface{ GetName() string }](txn *catalog.Txn, uses []U, find func(name string) proto.Message) {
 	held := map[string]bool{}
-	for _, use := range s.GetContainer().GetSecrets() {
-		if s, ok := ops.ByName(&st.Secrets, use.GetName()); ok && !held[use.GetName()] {
-			txn.Put(proto.CloneOf(s))
+	for _, use := range uses {
+		if r := find(use.GetName()); r.ProtoReflect().IsValid() && !held[use.GetName()] {
+			txn.Put(proto.Clone(r))
 			held[use.GetName()] = true
 		}
 	}

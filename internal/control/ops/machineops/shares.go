@@ -55,13 +55,7 @@ func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, tak
 
 // GuardShares makes the transaction conflict if a share that the spec uses is removed concurrently.
 func GuardShares(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
-	held := map[string]bool{}
-	for _, use := range s.GetShares() {
-		if g := shares.Named(st, use.GetName()); g != nil && !held[use.GetName()] {
-			txn.Put(proto.CloneOf(g))
-			held[use.GetName()] = true
-		}
-	}
+	guardNamed(txn, s.GetShares(), func(name string) proto.Message { return shares.Named(st, name) })
 }
 
 // planShares validates the shares of a machine that is created or changed. old is nil for a new

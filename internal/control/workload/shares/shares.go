@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -83,7 +82,7 @@ func ParseCIDR(text string) (netip.Prefix, error) {
 }
 
 // Export returns the clients that a share's file server must serve. The cost is linear in their
-// number, and also in the number of servers if the share allows any CIDR.
+// number, multiplied by the number of servers if the share allows any CIDR.
 func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
 	name, settings := fileServer.GetMeta().GetName(), fileServer.GetSpec().GetContainer().GetExport()
 	e := share.Export{ServerID: fileServer.GetAssignment().GetServerId(), RootSquash: settings.GetRootSquash()}
@@ -101,8 +100,9 @@ func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
 		}
 	}
 	if len(settings.GetAllow()) > 0 {
+		grants := e // This copy does not grow with the exceptions.
 		for _, a := range natAddresses(st, NetworkID(fileServer.GetSpec())) {
-			if _, granted := e.Match(a); granted {
+			if _, granted := grants.Match(a); granted {
 				e.Clients = append(e.Clients, share.Client{Prefix: netip.PrefixFrom(a, a.BitLen()), Denied: true})
 			}
 		}
@@ -125,13 +125,9 @@ func natAddresses(st *catalog.State, networkID string) (list []netip.Addr) {
 		}
 	}
 	for s := range st.Servers.Values() {
-		for _, text := range append([]string{s.GetAddress(), s.GetDataAddress()}, s.GetHostAddresses()...) {
-			text, _, _ = strings.Cut(text, "/")
-			if a, err := netip.ParseAddr(text); err == nil {
-				list = append(list, a)
-			} else if withPort, err := netip.ParseAddrPort(text); err == nil {
-				list = append(list, withPort.Addr())
-			}
+		list = append(list, record.HostAddresses(s)...)
+		if a, err := netip.ParseAddr(s.GetDataAddress()); err == nil {
+			list = append(list, a.Unmap())
 		}
 	}
 	return list

@@ -50,7 +50,7 @@ func TestExport(t *testing.T) {
 // NAT gives every workload its server's address, so a CIDR must not admit the servers.
 func TestExportDeniesServers(t *testing.T) {
 	st := testState(t)
-	st.Servers.Put("a", &argonv1.Server{Address: "10.2.0.1", HostAddresses: []string{"10.3.0.1", "192.0.2.1"}})
+	st.Servers.Put("a", &argonv1.Server{Address: "10.2.0.1", HostAddresses: []string{"10.3.0.1/16", "192.0.2.1/24"}})
 	e := Export(st, st.Machines.Get("home"))
 	for address, want := range map[string]bool{"10.2.0.1": false, "10.3.0.1": false, "10.2.0.2": true} {
 		if _, got := e.Match(netip.MustParseAddr(address)); got != want {
