@@ -40,6 +40,10 @@ func TestShareRefusals(t *testing.T) {
 			_, err := client.Call(ctx, shares.RemoveShare, &argonv1.RemoveShareRequest{Name: "files", AcceptLoss: true})
 			return err
 		},
+		`share "files" already exists`: func(ctx context.Context) error {
+			_, err := client.Call(ctx, a.client.Machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "files", Image: "debian"})
+			return err
+		},
 		"files is a share": func(ctx context.Context) error {
 			_, err := client.Call(ctx, apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "files", Force: true})
 			return err

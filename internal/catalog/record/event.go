@@ -7,14 +7,15 @@ import (
 )
 
 // MachineEvent returns an event about a machine. reason is a stable identifier, and message is for
-// humans. For an app instance, "machine-" in the reason is replaced with "instance-".
+// humans. The word "machine" in the reason is replaced with the record's [Noun].
 func MachineEvent(m *argonv1.Machine, severity argonv1.Severity, reason, message string) *argonv1.Event {
 	return event(Noun(m), m.GetMeta(), severity, strings.Replace(reason, "machine-", Noun(m)+"-", 1), message)
 }
 
-// AppEvent returns an event about an app.
+// AppEvent returns an event about an app. For a share, "app-" in the reason is replaced with
+// "share-".
 func AppEvent(g *argonv1.App, severity argonv1.Severity, reason, message string) *argonv1.Event {
-	return event("app", g.GetMeta(), severity, reason, message)
+	return event(AppNoun(g), g.GetMeta(), severity, strings.Replace(reason, "app-", AppNoun(g)+"-", 1), message)
 }
 
 // VolumeEvent returns an event about a volume.

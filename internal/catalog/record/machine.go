@@ -15,9 +15,12 @@ const (
 // IsContainer reports whether a workload is a container rather than a virtual machine.
 func IsContainer(m *argonv1.Machine) bool { return m.GetKind() == KindContainer }
 
-// Noun returns the user-facing noun for a machine record: "machine", or "instance" for an app
-// instance.
+// Noun returns the user-facing noun for a machine record: "machine", "instance" for an app
+// instance, or "share" for a file server.
 func Noun(m *argonv1.Machine) string {
+	if IsFileServer(m.GetSpec()) {
+		return "share"
+	}
 	if IsContainer(m) {
 		return "instance"
 	}

@@ -18,3 +18,11 @@ func IsFileServer(s *argonv1.MachineSpec) bool { return s.GetContainer().GetExpo
 
 // IsShare reports whether an app is the record of a share (docs/decisions/0087).
 func IsShare(g *argonv1.App) bool { return IsFileServer(g.GetSpec().GetTemplate()) }
+
+// AppNoun returns the user-facing noun for an app record: "app" or "share".
+func AppNoun(g *argonv1.App) string {
+	if IsShare(g) {
+		return "share"
+	}
+	return "app"
+}

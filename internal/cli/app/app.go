@@ -259,7 +259,7 @@ func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client,
 
 // Follow watches an app until it reaches its desired state, fails, or the wait times out.
 func Follow(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait) (*argonv1.AppView, error) {
-	p := sess.StartProgress("app " + name)
+	p := sess.StartProgress("waiting for " + name)
 	w := &appWait{name: name, revision: revision, flags: wait, started: time.Now(), changed: time.Now()}
 	var v *argonv1.AppView
 	err := watch.Until(ctx, c.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
@@ -286,20 +286,20 @@ type appWait struct {
 // check reports whether the wait is over. It returns an error if the app will not reach its desired
 // state.
 func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
-	g := v.GetApp()
+	g, noun := v.GetApp(), record.AppNoun(v.GetApp())
 	for _, r := range g.GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() == w.revision {
-			return false, fmt.Errorf("app %s: update failed, rolling back: %s (see `argon app logs %s`)", w.name, r.GetFailure(), w.name)
+			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)", noun, w.name, r.GetFailure(), w.name)
 		}
 	}
 	if w.flags.NoWait || !g.GetUpdating() && AtDesiredState(v) {
 		if v.GetFailed() > 0 && g.GetRunEnded() != nil {
-			return false, fmt.Errorf("app %s: %d of %d tasks have failed (see `argon app show %s`)", w.name, v.GetFailed(), v.GetDesired(), w.name)
+			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)", noun, w.name, v.GetFailed(), v.GetDesired(), w.name)
 		}
 		return true, nil
 	}
 	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
-		return false, fmt.Errorf("app %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[1]s`; to go back, run `argon app rollback %[1]s`)", w.name, g.GetProblem())
+		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)", noun, w.name, g.GetProblem())
 	}
 	if looks := progressLine(v); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
@@ -319,13 +319,13 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 		}
 		switch {
 		case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
-			return false, fmt.Errorf("app %s: %d of %d instances running after %v: %s", w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("%s %s: %d of %d instances running after %v: %s", noun, w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
-			return false, fmt.Errorf("app %s: %d of %d instances running, with no progress for %v: %s", w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("%s %s: %d of %d instances running, with no progress for %v: %s", noun, w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		}
 		return false, nil
 	}
-	return false, fmt.Errorf("app %s: %s (see `argon app logs %s`)", w.name, why, w.name)
+	return false, fmt.Errorf("%s %s: %s (see `argon app logs %s`)", noun, w.name, why, w.name)
 }
 
 // failedPermanently reports whether an instance has been failing long enough for the failure to
@@ -359,7 +359,7 @@ func AtDesiredState(v *argonv1.AppView) bool {
 }
 
 func progressLine(v *argonv1.AppView) string {
-	line := fmt.Sprintf("app %s: %d of %d instances running", v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
+	line := fmt.Sprintf("%s %s: %d of %d instances running", record.AppNoun(v.GetApp()), v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
 	if v.GetApp().GetSpec().GetJob() != nil {
 		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
 	}

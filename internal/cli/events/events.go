@@ -83,7 +83,7 @@ who requested changes, console sessions and exports.`,
 }
 
 // eventKinds lists the valid values of --kind.
-var eventKinds = []string{"server", "volume", "machine", "image", "app", "instance", "cluster", "catalog", record.AuditKind}
+var eventKinds = []string{"server", "volume", "machine", "image", "app", "instance", "share", "cluster", "catalog", record.AuditKind}
 
 // followEvents prints events until it is interrupted, which is not an error.
 func followEvents(ctx context.Context, sess *session.Session, c *client.Client, flags eventFlags, f output.Format) error {

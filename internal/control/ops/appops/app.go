@@ -62,7 +62,7 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 	} else if s != nil && s.GetInstances() == 0 && !s.GetEverywhere() {
 		s.Instances = 1
 	}
-	if err := cmp.Or(ops.SetLabels("app", g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
+	if err := cmp.Or(ops.SetLabels(record.AppNoun(g), g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
 		return err
 	}
 	// Write the oldest server's record too. Every transaction that publishes ports writes that
@@ -91,7 +91,7 @@ func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.
 // PlanUpdate validates a change and applies it to g, which must be a copy of the app's record.
 func (s Apps) PlanUpdate(st *catalog.State, g *argonv1.App, req *argonv1.SetAppRequest) error {
 	ops.SetProtection(g.GetMeta(), req.DeletionProtection)
-	if err := ops.SetLabels("app", g.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
+	if err := ops.SetLabels(record.AppNoun(g), g.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
 		return err
 	}
 	if err := checkVolumeChanges(st, g, req.GetSpec()); err != nil {
@@ -195,7 +195,7 @@ func (s Apps) StopApp(ctx context.Context, req *argonv1.StopAppRequest) (*argonv
 func (s Apps) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*argonv1.RestartAppResponse, error) {
 	view, err := s.change(ctx, req, func(_ *catalog.State, g *argonv1.App) error {
 		if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
-			return ops.Errorf(ops.ReasonNotRunning, "%s is stopped", ops.Resource{Kind: "app", Name: req.GetName()}).
+			return ops.Errorf(ops.ReasonNotRunning, "%s is stopped", resourceOf(g)).
 				Suggest(ops.Remedy(ops.ActionStart, "app", req.GetName()))
 		}
 		g.Revision++
@@ -256,9 +256,9 @@ func appOf(st *catalog.State, req ops.RecordRequest) (*argonv1.App, error) {
 	case !ok:
 		return nil, ops.NotFound("app", req.GetName())
 	case g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
-		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "app", Name: req.GetName()})
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", resourceOf(g))
 	}
-	return g, ops.CheckRevision("app", g.GetMeta(), req)
+	return g, ops.CheckRevision(record.AppNoun(g), g.GetMeta(), req)
 }
 
 func (s Apps) ListApps(ctx context.Context, req *argonv1.ListAppsRequest) (*argonv1.ListAppsResponse, error) {

@@ -13,10 +13,7 @@ import (
 
 // resourceOf returns the kind and the name by which users know an app record.
 func resourceOf(g *argonv1.App) ops.Resource {
-	if record.IsShare(g) {
-		return ops.Resource{Kind: "share", Name: g.GetMeta().GetName()}
-	}
-	return ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	return ops.Resource{Kind: record.AppNoun(g), Name: g.GetMeta().GetName()}
 }
 
 // checkNotShare returns an error if an app record belongs to a share.

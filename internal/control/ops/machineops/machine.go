@@ -68,11 +68,11 @@ func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineReq
 // uses only existing volumes. The owns flag has the same meaning as in createMachine.
 func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
 	name := req.GetName()
+	if g, ok := ops.ByName(&st.Apps, name); ok { // machines and apps share one namespace on networks
+		return nil, nil, ops.AlreadyExists(record.AppNoun(g), name)
+	}
 	if _, ok := ops.ByName(&st.Machines, name); ok {
 		return nil, nil, ops.AlreadyExists("machine", name)
-	}
-	if _, ok := ops.ByName(&st.Apps, name); ok { // machines and apps share one namespace on networks
-		return nil, nil, ops.AlreadyExists("app", name)
 	}
 	if err := CheckPortsFree(st, name, req.GetSpec().GetPorts()); err != nil {
 		return nil, nil, err
@@ -322,6 +322,9 @@ func (s Machines) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineR
 		m, ok := ops.ByName(&st.Machines, req.GetName())
 		if !ok {
 			return ops.NotFound("machine", req.GetName())
+		}
+		if record.IsFileServer(m.GetSpec()) {
+			return rejectInstance(m)
 		}
 		if c := m.GetInstanceOf(); c != nil {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s and cannot be removed on its own", ops.Resource{Kind: "machine", Name: req.GetName()}, c.GetApp()).

@@ -5,14 +5,19 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // The catalog stores app instances as machine records (docs/decisions/0045). This file rejects
 // operations and settings that require a virtual machine when they are applied to an instance.
 
-// rejectInstance returns an error if m is an app instance. It accepts a nil m.
+// rejectInstance returns an error if m is an app instance or a file server. It accepts a nil m.
 func rejectInstance(m *argonv1.Machine) error {
+	if record.IsFileServer(m.GetSpec()) {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is a share, not a virtual machine", m.GetMeta().GetName()).
+			Suggest(ops.Remedy(ops.ActionReadHelp, "share", ""))
+	}
 	if c := m.GetInstanceOf(); c != nil {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is an instance of app %s, not a virtual machine", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp()).
 			Suggest(ops.Remedy(ops.ActionReadHelp, "app", ""))

@@ -193,7 +193,7 @@ func unreachable(st *catalog.State, a *argonv1.FloatingIP, m *argonv1.Machine) s
 func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
 	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
 		if why := unreachable(st, a, m); why != "" {
-			return ops.Errorf(ops.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, a.GetMeta().GetName()).
+			return ops.Errorf(ops.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", ops.Resource{Kind: record.Noun(m), Name: m.GetMeta().GetName()}, a.GetMeta().GetName()).
 				Suggest(ops.Remedy(ops.ActionUpdate, "floating-ip", a.GetMeta().GetName()))
 		}
 	}
@@ -230,9 +230,9 @@ func floatingIPView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingI
 	case hold.MayRun():
 		v.Problem = hold.Explain(st, m)
 	case on == "" || !record.HasGuest(m):
-		v.Problem = fmt.Sprintf("machine %s is not running", v.Machine)
+		v.Problem = fmt.Sprintf("%s %s is not running", record.Noun(m), v.Machine)
 	case slices.Contains(v.UnavailableServers, server):
-		v.Problem = fmt.Sprintf("server %s, which machine %s runs on, has no bridge %s", server, v.Machine, n.GetSpec().GetBridged().GetBridge())
+		v.Problem = fmt.Sprintf("server %s, which %s %s runs on, has no bridge %s", server, record.Noun(m), v.Machine, n.GetSpec().GetBridged().GetBridge())
 	default:
 		v.Problem = unreachable(st, a, m)
 	}

@@ -286,11 +286,13 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 // checkNoMembers returns an error if a machine or an app instance is attached to a network.
 func checkNoMembers(st *catalog.State, n *argonv1.Network) error {
 	is := ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}
-	var machines, apps []string
+	var machines, apps, shares []string
 	for _, member := range members(st, n) {
 		m := catalog.Named(&st.Machines, member.GetMachine())
 		if app := m.GetInstanceOf().GetApp(); app == "" {
 			machines = append(machines, m.GetMeta().GetName())
+		} else if record.IsFileServer(m.GetSpec()) {
+			shares = append(shares, app)
 		} else if !slices.Contains(apps, app) {
 			apps = append(apps, app)
 		}
@@ -301,6 +303,8 @@ func checkNoMembers(st *catalog.State, n *argonv1.Network) error {
 		return ops.Errorf(ops.ReasonInUse, attached, is, subject("machine", machines)).Suggest(ops.RemedyWith(ops.ActionLeaveNetwork, "machine", machines[0], is.Name))
 	case len(apps) > 0:
 		return ops.Errorf(ops.ReasonInUse, attached, is, subject("app", apps)).Suggest(ops.Remedy(ops.ActionShow, "app", apps[0]))
+	case len(shares) > 0:
+		return ops.Errorf(ops.ReasonInUse, "%s: %s still attached and must be removed first", is, subject("share", shares))
 	}
 	return nil
 }

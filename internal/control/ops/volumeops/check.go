@@ -58,6 +58,9 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 	}
 	if m := MachineUsing(st, v); m != nil {
 		other := m.GetMeta().GetName()
+		if record.IsFileServer(m.GetSpec()) {
+			return ops.Errorf(ops.ReasonInUse, "%s: %s holds the files of share %s", what, ops.Resource{Kind: "volume", Name: name}, other)
+		}
 		if record.IsContainer(m) {
 			return ops.Errorf(ops.ReasonInUse, "%s: %s is used by %s: remove the app first, or update it without the volume", what, ops.Resource{Kind: "volume", Name: name}, DescribeOwner(m))
 		}
@@ -111,13 +114,13 @@ func MachineUsing(st *catalog.State, v *argonv1.Volume) *argonv1.Machine {
 	return nil
 }
 
-// DescribeOwner names a machine, or the app that an instance belongs to, for use in an error
-// message.
+// DescribeOwner names a machine, a share, or the app that an instance belongs to, for use in an
+// error message.
 func DescribeOwner(m *argonv1.Machine) string {
-	if c := m.GetInstanceOf(); c != nil {
+	if c := m.GetInstanceOf(); c != nil && !record.IsFileServer(m.GetSpec()) {
 		return "app " + c.GetApp()
 	}
-	return "machine " + m.GetMeta().GetName()
+	return record.Noun(m) + " " + m.GetMeta().GetName()
 }
 
 // replicaRank ranks a replica, to choose between two replicas of one volume on the same server. The
