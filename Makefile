@@ -16,6 +16,7 @@ TOOL    := $(GO) tool -modfile=tools/go.mod
 BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
 PROGRAM := build/program
+DEMO_GUEST := build/nfs.img
 
 # Dependencies missing from a fresh Debian install, as PROOF=PACKAGE for scripts/need.sh.
 RUN_NEEDS   := qemu-system-x86_64=qemu-system-x86 qemu-img=qemu-utils ip=iproute2
@@ -53,12 +54,12 @@ deb: build ## Build bin/argon.deb (binary, systemd unit, sysctl settings, comple
 	@scripts/deb.sh '$(VERSION)' bin/argon.deb
 
 .PHONY: demo
-demo: needs-demo build $(GUEST) $(PROGRAM) ## Run a machine and apps on three servers, then kill a server to show failover
-	bin/argon demo --guest $(GUEST) --app $(PROGRAM)
+demo: needs-demo build $(DEMO_GUEST) $(PROGRAM) ## Run machines, apps and a share on three servers, then kill a server to show failover
+	bin/argon demo --guest $(DEMO_GUEST) --app $(PROGRAM)
 
 .PHONY: needs-demo
 needs-demo:
-	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(if $(filter 0,$(shell id -u)),runc=runc)
+	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(if $(filter 0,$(shell id -u)),runc=runc mkfs.xfs=xfsprogs ganesha.nfsd=nfs-ganesha-vfs)
 
 .PHONY: needs-test
 needs-test:
@@ -75,6 +76,10 @@ needs-ceph: ## Install Ceph and nbdkit, the optional baselines for make bench
 $(GUEST): $(wildcard test/guest/* test/guest/counter/*)
 	@mkdir -p $(@D)
 	test/guest/tiny.sh $@
+
+$(DEMO_GUEST): $(wildcard test/guest/* test/guest/counter/* test/guest/ledger/*)
+	@mkdir -p $(@D)
+	test/guest/tiny.sh $@ nfs
 
 $(PROGRAM): test/program/main.go
 	$(GO) build -o $@ ./test/program

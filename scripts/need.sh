@@ -36,3 +36,7 @@ if ! { apt-get update && apt-get install --yes --no-install-recommends "${missin
 	echo "need: installing ${missing[*]} failed: see above" >&2
 	exit 1
 fi
+# This package starts an NFS server on the host. Argon runs its own for each share.
+if [[ " ${missing[*]} " == *" nfs-ganesha-vfs "* && -d /run/systemd/system ]]; then
+	systemctl disable --now nfs-ganesha.service
+fi

@@ -31,16 +31,17 @@ func NewDemoCommand(sess *session.Session) *cobra.Command {
 	var keep bool
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Demonstrate that machines and apps survive a server failure",
-		Long: `Starts servers on this host and runs a machine and, as root, apps. It then kills
-a server without warning and verifies that all workloads restart elsewhere with
-every acknowledged write. The exit code is 0 only if all checks pass.
+		Short: "Demonstrate that machines, apps and shares survive a server failure",
+		Long: `Starts servers on this host and runs a machine. As root, it also runs apps, and a
+share that two more machines write to. It then kills a server without warning
+and verifies that its workloads restart elsewhere with every acknowledged write.
+The exit code is 0 only if all checks pass.
 ` + "`make demo`" + ` builds the required files.`,
 		Example: "  argon demo\n  argon demo --servers 5 --keep",
 		Args:    command.NoArgs,
 	}
 	cmd.Flags().IntVar(&d.servers, "servers", 3, "number of servers; at least 3, so that a quorum survives")
-	cmd.Flags().StringVar(&d.guest, "guest", "build/tiny.img", "disk image `FILE` of the demo's virtual machine")
+	cmd.Flags().StringVar(&d.guest, "guest", "build/nfs.img", "disk image `FILE` of the demo's virtual machines")
 	completion.Files(cmd, "guest", "app")
 	cmd.Flags().StringVar(&d.app, "app", "build/program", "`FILE` with the executable that the demo runs as an app")
 	cmd.Flags().BoolVar(&keep, "keep", false, "leave the cluster running and suggest commands to try")
@@ -81,6 +82,10 @@ type demo struct {
 	// apps watches the counter app. It is nil if this host cannot run apps.
 	apps     *countWatch
 	firstRun string
+	// share is the share as it was created, and ledger watches its clients. Both are nil if this
+	// host cannot serve shares.
+	share  *argonv1.ShareView
+	ledger *ledgerWatch
 }
 
 // These constants configure the demo's machine.
@@ -88,7 +93,7 @@ const (
 	demoMachine = "counter"
 	demoImage   = "tiny"
 	demoPort    = 8080
-	demoMemory  = 128 << 20
+	demoMemory  = 160 << 20
 	// demoCounts is the value that the demo guest's counter must reach before its server is killed.
 	demoCounts = 20
 	// demoTimeout bounds each wait. The demo fails if it expires.
@@ -102,14 +107,17 @@ func (d *demo) run(ctx context.Context) error {
 	}{
 		{"start servers", d.up},
 		{"import a small Linux image", d.importGuest},
+		{"create a shared file system with three replicas", d.createShare},
 		{"create a machine with its disk replicated on two servers", d.create},
 		{"let it write: it counts, fsyncs each number, then reports it over HTTP", d.count},
 		{"run an app with three instances, and a counter app on a volume", d.runApps},
-		{"kill the machine's server: SIGKILL to all its processes at once", d.kill},
+		{"mount the share in two more machines, which append to one file under a lock", d.shareFiles},
+		{"kill the first machine's server: SIGKILL to all its processes at once", d.kill},
 		{"wait until the machine runs on another server", d.failover},
 		{"wait until it counts again", d.countAgain},
 		{"check for lost writes", d.verifyNoLostWrites},
 		{"check that the apps run and have lost no writes", d.verifyApps},
+		{"check that both machines still append to the shared file", d.verifyShare},
 	} {
 		began := d.Now()
 		p := d.StartProgress(step.what)
@@ -131,6 +139,9 @@ func (d *demo) finish(ctx context.Context, keep bool) error {
 		if w != nil {
 			w.stop()
 		}
+	}
+	if d.ledger != nil {
+		d.ledger.stop()
 	}
 	if d.api != nil {
 		d.api.Close()
@@ -190,7 +201,7 @@ func (d *demo) importGuest(ctx context.Context) (string, error) {
 
 func (d *demo) create(ctx context.Context) (string, error) {
 	_, err := client.Call(ctx, d.api.Machines.CreateMachine, &argonv1.CreateMachineRequest{
-		Name: demoMachine, Image: demoImage, Replicas: 2, Spec: &argonv1.MachineSpec{
+		Name: demoMachine, Image: demoImage, Replicas: 2, On: d.share.GetFileServer().GetServerName(), Spec: &argonv1.MachineSpec{
 			MemoryBytes: demoMemory,
 			Ports:       []*argonv1.PublishedPort{{ClusterPort: demoPort, GuestPort: guestPort}},
 		},

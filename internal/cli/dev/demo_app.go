@@ -26,18 +26,19 @@ const (
 	demoInstanceMemory        = 32 << 20
 )
 
-func (d *demo) runApps(ctx context.Context) (string, error) {
-	able := 0
+// allServersHave reports whether every server has a capability.
+func (d *demo) allServersHave(ctx context.Context, c argonv1.Capability) (bool, error) {
 	for v, err := range client.All(ctx, d.api.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers) {
-		if err != nil {
-			return "", err
-		}
-		if record.HasCapability(v.GetServer(), record.CapContainers) {
-			able++
+		if err != nil || !record.HasCapability(v.GetServer(), c) {
+			return false, err
 		}
 	}
-	if able < d.servers {
-		return "skipped: requires root and runc", nil
+	return true, nil
+}
+
+func (d *demo) runApps(ctx context.Context) (string, error) {
+	if able, err := d.allServersHave(ctx, record.CapContainers); err != nil || !able {
+		return "skipped: requires root and runc", err
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: demoWeb, Format: string(image.App)}
 	data, err := imagecmd.OpenApp(d.Session, imagecmd.FileSource(d.app), header)
