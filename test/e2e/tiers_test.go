@@ -35,6 +35,8 @@ var longTier = []string{
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
 	// Ceph's daemons need the whole host.
 	"TestCephVolumes", "TestCephServerLoss",
+	// Shares with Debian guests as clients.
+	"TestFullShare", "TestShareSuites",
 	// Several power cycles of a whole cluster.
 	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults",
 	// These tests run inside an emulated machine that acts as the server.
