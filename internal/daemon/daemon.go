@@ -76,6 +76,8 @@ type Options struct {
 	fdStore storage.FDStore
 	// services runs Ceph's daemons. It is nil if this server cannot run them.
 	services cephnode.Supervisor
+	// blockCeph is cephnode.Reconciler.BlockPorts.
+	blockCeph func(bool) error
 	// The runner field runs the processes of app instances. The guests field gives access to the
 	// processes of all workloads on this server. Both are nil if the server runs no workloads.
 	runner, guests proc.Runner

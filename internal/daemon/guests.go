@@ -10,8 +10,10 @@ import (
 	"strings"
 
 	"github.com/argon-cluster/argon/internal/agent/app"
+	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/bus"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
@@ -53,7 +55,10 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 		return err
 	}
 	o.Containment, o.Confinement = about.Text, o.users.Describe()
-	o.NoOutboundReason = confine.BlockLoopback(about.Groups, o.clusterPorts())
+	o.NoOutboundReason = confine.BlockLoopback(about.Groups, o.clusterPorts(cephnode.Deployed(p.cephSockets())))
+	if o.NoOutboundReason == "" {
+		o.blockCeph = func(block bool) error { return loopback.Block(about.Groups, o.clusterPorts(block)) }
+	}
 	o.Log.Info("guest containment: " + o.Containment + "; " + o.Confinement)
 	if o.NoOutboundReason != "" {
 		o.Log.Warn("outbound network access is disabled for guests because the host's loopback addresses cannot be blocked: " + o.NoOutboundReason)
@@ -114,8 +119,8 @@ func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 
 // clusterPorts returns the ports that servers expose to each other and to administrators. They are
 // normally the same on all servers.
-func (o *Options) clusterPorts() loopback.Ports {
-	return loopback.Ports{
+func (o *Options) clusterPorts(withCeph bool) loopback.Ports {
+	ports := loopback.Ports{
 		TCP: []uint16{
 			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),
 			uint16(cmp.Or(o.PeerPort, DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, DefaultEtcdPort)),
@@ -124,6 +129,10 @@ func (o *Options) clusterPorts() loopback.Ports {
 		},
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}
+	if withCeph {
+		ports.TCP = append(ports.TCP, cephrecord.Ports()...)
+	}
+	return ports
 }
 
 // identifyGuest returns the machine and the epoch of one of the supervisor's processes.

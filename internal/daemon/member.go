@@ -146,14 +146,11 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 	return g.Wait()
 }
 
-// runCephNode manages this server's Ceph daemons, if it can run any.
+// runCephNode manages this server's Ceph daemons.
 func (s *server) runCephNode(ctx context.Context, m *memberParts) error {
-	if s.services == nil {
-		return nil
-	}
 	node := cephnode.Reconciler{
 		ServerID: m.serverID, Dir: s.paths.ceph(), RunDir: s.paths.cephSockets(),
-		Catalog: m.store, View: m.view, Clients: m.ceph, Supervisor: s.services, Log: s.Log,
+		Catalog: m.store, View: m.view, Clients: m.ceph, Supervisor: s.services, BlockPorts: s.blockCeph, Log: s.Log,
 	}
 	return node.Run(ctx)
 }

@@ -1,12 +1,10 @@
 package e2e_test
 
 import (
-	"slices"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 	"github.com/argon-cluster/argon/test/harness"
@@ -19,19 +17,11 @@ const osdBytes = 8 << 30
 func createCephStore(t *testing.T, c *harness.Cluster, name string, servers ...*devcluster.Server) {
 	t.Helper()
 	cephtest.Require(t)
-	args := []string{"store", "create", name, "--no-wait"}
+	args := []string{"store", "create", name}
 	for _, s := range servers {
 		args = append(args, "--disk", s.Name+":"+cephtest.Device(t, osdBytes))
 	}
 	c.Argon(servers[0], args...)
-	c.Eventually("the OSDs are up", func() bool {
-		disks := getStore(t, c, servers[0], name).GetDeployment().GetDisks()
-		return len(disks) > 0 && !slices.ContainsFunc(disks, func(d *argonv1.CephDisk) bool { return !d.GetUp() })
-	})
-	c.Eventually("the store serves I/O", func() bool {
-		health := getStore(t, c, servers[0], name).GetStatus().GetHealth()
-		return health == record.StoreHealthy || health == record.StoreDegraded
-	})
 }
 
 // getStore returns a store's record, or nil if the request fails.

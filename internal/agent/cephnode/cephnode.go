@@ -21,7 +21,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/proc"
@@ -57,8 +57,12 @@ type Reconciler struct {
 	Catalog     *catalog.Store
 	View        *catalog.View
 	Clients     Clients
-	Supervisor  Supervisor
-	Log         *slog.Logger
+	// Supervisor is nil if this server cannot run Ceph's daemons.
+	Supervisor Supervisor
+	// BlockPorts sets whether guests with user-mode networking are kept from Ceph's ports. It is nil if
+	// they have no outbound access at all.
+	BlockPorts func(bool) error
+	Log        *slog.Logger
 
 	// located is set once the devices have been looked up since the daemon started.
 	located bool
@@ -73,7 +77,7 @@ func (r *Reconciler) Run(ctx context.Context) error {
 			r.Log.Warn("failed to reconcile Ceph daemons", "err", err)
 		}
 		var retry <-chan time.Time
-		if err != nil || st.DeployedStore() != nil {
+		if err != nil || cephrecord.DeployedStore(st) != nil {
 			retry = time.After(retryInterval)
 		}
 		select {
@@ -88,7 +92,10 @@ func (r *Reconciler) Run(ctx context.Context) error {
 func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 	ctx, cancel := context.WithTimeout(ctx, passTimeout)
 	defer cancel()
-	s, server := st.DeployedStore(), st.Servers.Get(r.ServerID)
+	s, server := cephrecord.DeployedStore(st), st.Servers.Get(r.ServerID)
+	if err := r.guardPorts(s != nil); err != nil || r.Supervisor == nil {
+		return err
+	}
 	if s == nil || server == nil {
 		return r.setServices(ctx, nil)
 	}
@@ -100,21 +107,42 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 		return p.destroy(ctx)
 	}
 	var err error
-	if record.RunsCeph(s, r.ServerID) {
+	if cephrecord.RunsCeph(s, r.ServerID) {
 		err = p.node.Configure()
 	}
 	// Prepared daemons start first, because preparing others needs a quorum of monitors.
 	if err := errors.Join(err, p.runDaemons(ctx)); err != nil {
 		return err
 	}
-	if m := record.MonitorOn(s, r.ServerID); m != nil {
+	if m := cephrecord.MonitorOn(s, r.ServerID); m != nil {
 		err = p.reconcileMonitor(ctx, m)
 	}
-	for _, d := range record.OSDsOn(s, r.ServerID) {
+	for _, d := range cephrecord.OSDsOn(s, r.ServerID) {
 		err = errors.Join(err, p.reconcileDisk(ctx, d))
 	}
 	r.located = true
 	return err
+}
+
+// Deployed reports whether the last Reconciler with this RunDir saw a deployed store. It lets a
+// restarted daemon keep Ceph's ports blocked before it has read the catalog.
+func Deployed(runDir string) bool {
+	_, err := os.Stat(runDir)
+	return err == nil
+}
+
+// guardPorts blocks Ceph's ports for guests while the cluster has a deployed store.
+func (r *Reconciler) guardPorts(deployed bool) error {
+	if r.BlockPorts == nil || deployed == Deployed(r.RunDir) {
+		return nil
+	}
+	if err := r.BlockPorts(deployed); err != nil {
+		return fmt.Errorf("update the guests' port filter: %w", err)
+	}
+	if deployed {
+		return os.MkdirAll(r.RunDir, 0o700)
+	}
+	return os.RemoveAll(r.RunDir)
 }
 
 // setServices returns once only the desired services run.
@@ -143,7 +171,7 @@ func (p pass) update(ctx context.Context, change func(*argonv1.Store)) error {
 	if change(next); proto.Equal(next, p.store) {
 		return nil
 	}
-	_, err := p.Catalog.ChangeStore(ctx, p.store.GetMeta().GetId(), change)
+	_, err := cephrecord.ChangeStore(ctx, p.Catalog, p.store.GetMeta().GetId(), change)
 	return err
 }
 
@@ -151,8 +179,8 @@ func (p pass) update(ctx context.Context, change func(*argonv1.Store)) error {
 // catalog shows them as prepared, so that a daemon that has held data is never prepared again.
 func mayRun(d *argonv1.CephDeployment, daemon deploy.Daemon) bool {
 	for _, disk := range d.GetDisks() {
-		if record.OSDName(disk) == daemon.String() {
-			return disk.GetPhase() >= record.OSDActive && disk.GetPhase() <= record.OSDDrained
+		if cephrecord.OSDName(disk) == daemon.String() {
+			return disk.GetPhase() >= cephrecord.OSDActive && disk.GetPhase() <= cephrecord.OSDDrained
 		}
 	}
 	return d.GetBootstrapped() && !cephstore.Retired(d, daemon.ID)
@@ -189,7 +217,7 @@ func (p pass) reconcileMonitor(ctx context.Context, m *argonv1.CephMonitor) (err
 		err = p.bootstrap(ctx, m.GetName())
 	}
 	return errors.Join(err, p.update(ctx, func(s *argonv1.Store) {
-		if current := record.MonitorOn(s, p.ServerID); current != nil {
+		if current := cephrecord.MonitorOn(s, p.ServerID); current != nil {
 			current.Problem = problem(err)
 		}
 	}))
@@ -221,13 +249,13 @@ func (p pass) prepareMonitor(ctx context.Context, name string) error {
 
 func (p pass) reconcileDisk(ctx context.Context, d *argonv1.CephDisk) (err error) {
 	switch phase := d.GetPhase(); {
-	case !p.store.GetDeployment().GetBootstrapped(), phase == record.OSDStopping:
-	case phase == record.OSDFormatting:
+	case !p.store.GetDeployment().GetBootstrapped(), phase == cephrecord.OSDStopping:
+	case phase == cephrecord.OSDFormatting:
 		err = p.format(ctx, d)
-	case phase == record.OSDErasing:
+	case phase == cephrecord.OSDErasing:
 		err = p.erase(ctx, d)
 	case !p.node.Prepared(diskOf(d).Daemon()):
-		err = fmt.Errorf("the directory of %s is missing from %s", record.OSDName(d), p.node.Dir)
+		err = fmt.Errorf("the directory of %s is missing from %s", cephrecord.OSDName(d), p.node.Dir)
 	case !p.located || !d.GetUp() || d.GetProblem() != "":
 		err = p.node.Locate(diskOf(d))
 	}
@@ -253,7 +281,7 @@ func (p pass) format(ctx context.Context, d *argonv1.CephDisk) error {
 	if err := p.node.PrepareOSD(ctx, c, diskOf(d)); err != nil {
 		return err
 	}
-	return p.updateDisk(ctx, d, func(current *argonv1.CephDisk) { current.Phase, current.Problem = record.OSDActive, "" })
+	return p.updateDisk(ctx, d, func(current *argonv1.CephDisk) { current.Phase, current.Problem = cephrecord.OSDActive, "" })
 }
 
 // erase releases the device of a stopped OSD, and deletes the disk's entry.
@@ -271,7 +299,7 @@ func (p pass) destroy(ctx context.Context) error {
 	if err := p.setServices(ctx, nil); err != nil {
 		return err
 	}
-	for _, d := range record.OSDsOn(p.store, p.ServerID) {
+	for _, d := range cephrecord.OSDsOn(p.store, p.ServerID) {
 		if err := p.erase(ctx, d); err != nil {
 			return err
 		}
@@ -280,7 +308,7 @@ func (p pass) destroy(ctx context.Context) error {
 		return err
 	}
 	return p.update(ctx, func(s *argonv1.Store) {
-		record.DropCephServers(s.GetDeployment(), func(id string) bool { return id == p.ServerID })
+		cephrecord.DropCephServers(s.GetDeployment(), func(id string) bool { return id == p.ServerID })
 	})
 }
 

@@ -44,6 +44,7 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	st.Revision = 7
 	st.Servers.Put("S", &argonv1.Server{Disks: []*argonv1.Disk{{Problem: "it is gone"}}, Roles: record.AllRoles()})
 	st.Usage.Put("S", &argonv1.Usage{Shares: []*argonv1.ShareUsage{{Name: "home"}}, FreeBytes: 5, TotalBytes: 10})
+	st.Stores.Put("B", &argonv1.Store{Meta: &argonv1.Meta{Name: "big"}})
 	st.Volumes.Put("V", &argonv1.Volume{
 		Meta: &argonv1.Meta{Name: "db"}, DesiredReplicas: 2,
 		Replicas: []*argonv1.Replica{{State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}, {State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC}},

@@ -44,6 +44,9 @@ var (
 	diskProblem      = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
 	diskFree         = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
 	diskSize         = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
+	storeHealth      = desc("argon_store_health", "Health of a Ceph store: 0 unknown, 1 healthy, 2 degraded, 3 unavailable.", "store")
+	storeUsed        = desc("argon_store_used_bytes", "Data in a Ceph store, excluding redundant copies.", "store")
+	storeAvailable   = desc("argon_store_available_bytes", "Space left for data in a Ceph store.", "store")
 	shareUsed        = desc("argon_share_used_bytes", "Used space of a share that this server serves.", "share")
 	shareSize        = desc("argon_share_size_bytes", "Size of the file system of a share that this server serves.", "share")
 	shareFiles       = desc("argon_share_files", "Number of inodes in use in a share that this server serves.", "share")
@@ -68,6 +71,12 @@ func (p Parts) Collect(out chan<- prometheus.Metric) {
 	out <- gauge(guests, load.Guests)
 	p.machines(st, load, out)
 	p.fencing(out)
+	for s := range st.Stores.Values() {
+		name, status := s.GetMeta().GetName(), s.GetStatus()
+		out <- gauge(storeHealth, int(status.GetHealth()), name)
+		out <- gauge(storeUsed, status.GetUsedBytes(), name)
+		out <- gauge(storeAvailable, status.GetAvailableBytes(), name)
+	}
 	unusable := 0
 	if record.BadDisk(st.Servers.Get(p.ServerID)) != nil {
 		unusable = 1

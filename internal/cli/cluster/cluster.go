@@ -160,9 +160,14 @@ by the same amount.`,
 	flags := cmd.Flags()
 	set.add(flags, settingFlags{})
 	importAllow.addFlags(cmd)
+	defaultStore := flags.String("default-store", "", "`STORE` for new volumes that name none: mirror, or a Ceph store")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req, err = set.read(cmd, flags.Changed); err != nil {
 			return err
+		}
+		if flags.Changed("default-store") {
+			req.Settings.DefaultStore = *defaultStore
+			req.UpdateMask.Paths = append(req.UpdateMask.Paths, "default_store")
 		}
 		if len(req.GetUpdateMask().GetPaths()) == 0 && !importAllow.given() {
 			return command.Usagef(cmd, "nothing to change: specify at least one flag")
@@ -298,6 +303,9 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 			return output.Plain("none")
 		}
 		return duration(c.GetSettings().GetScrubInterval(), record.DefaultScrubInterval)
+	}},
+	{Name: "default store", Value: func(c *argonv1.Cluster) output.Cell {
+		return output.Plain(cmp.Or(c.GetSettings().GetDefaultStore(), "mirror"))
 	}},
 	{Name: "cpu overcommit", Value: func(c *argonv1.Cluster) output.Cell {
 		return output.Number(cmp.Or(c.GetSettings().GetCpuOvercommit(), record.DefaultCPUOvercommit))

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/server"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/store"
 )
 
 // NewStatusCommand returns the "argon status" command.
@@ -97,6 +98,7 @@ var statusFields = []output.Column[*argonv1.StatusResponse]{
 	}},
 	{Name: "survives", Value: statusSurvives},
 	{Name: "disks", Value: disk.StatusCell},
+	{Name: "stores", Value: store.StatusCell},
 	{Name: "catalog", Value: statusCatalog},
 	{Name: "version", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetVersion()) }},
 }

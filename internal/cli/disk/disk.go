@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -114,13 +115,14 @@ on. A device that has a file system or partitions is rejected.
 
 A disk that this cluster has used before, on any server, is never formatted: its
 replicas are adopted.`,
-		Example: "  argon disk add s1 /dev/nvme1n1 --class nvme\n  argon disk add s2 /mnt/big",
+		Example: "  argon disk add s1 /dev/nvme1n1 --class nvme\n  argon disk add s2 /mnt/big\n  argon disk add s3 /dev/sdc --store big",
 	}
 	var confirmFlag confirm.Flag
 	confirmFlag.Add(cmd)
 	class := cmd.Flags().String("class", "", "disk class that volumes can request, such as nvme")
+	store := cmd.Flags().String("store", "", "add the device to the Ceph store with this `NAME`")
 	return changeCommand(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
-		return addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[1], Class: *class})
+		return addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[1], Class: *class, Store: *store})
 	})
 }
 
@@ -195,7 +197,7 @@ func replaceCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[2], Class: old.GetDisk().GetClass()}); err != nil {
+		if err := addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[2], Class: old.GetDisk().GetClass(), Store: old.GetStore()}); err != nil {
 			return err
 		}
 		return removeDisk(ctx, c, args)
@@ -206,7 +208,12 @@ var Columns = []output.Column[*argonv1.DiskView]{
 	{Name: "server", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetServer()) }},
 	{Name: "disk", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(record.DiskName(v.GetDisk())) }},
 	{Name: "state", Value: diskState},
-	{Name: "class", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetClass()) }},
+	{Name: "class", Value: func(v *argonv1.DiskView) output.Cell {
+		if v.GetStore() != "" {
+			return output.Plain("ceph:" + v.GetStore())
+		}
+		return output.Plain(v.GetDisk().GetClass())
+	}},
 	{Name: "used", Value: func(v *argonv1.DiskView) output.Cell {
 		if u := v.GetUsage(); u != nil {
 			return output.Usage(u.GetTotalBytes()-u.GetFreeBytes(), u.GetTotalBytes())
@@ -227,7 +234,9 @@ func diskState(v *argonv1.DiskView) output.Cell {
 	switch d := v.GetDisk(); {
 	case !record.DiskHealthy(d):
 		return output.Cell{Text: "failed", Color: output.Red}
-	case d.GetLeaving() && v.GetReplicas() > 0:
+	case v.GetStore() != "" && v.GetPhase() != cephrecord.OSDActive:
+		return output.Cell{Text: record.FormatEnum(v.GetPhase()), Color: output.Yellow}
+	case d.GetLeaving() && (v.GetReplicas() > 0 || v.GetStore() != ""):
 		return output.Cell{Text: "draining", Color: output.Yellow}
 	case d.GetLeaving():
 		return output.Plain("unused")
@@ -260,6 +269,7 @@ func StatusCell(s *argonv1.StatusResponse) output.Cell {
 			disks = append(disks, server.GetDisks()...)
 		}
 	}
+	disks = slices.DeleteFunc(disks, func(d *argonv1.DiskView) bool { return d.GetStore() != "" }) // Ceph reports its own health.
 	if len(disks) == 0 {
 		return output.Plain("")
 	}

@@ -25,7 +25,7 @@ type installFlags struct {
 	join, token                        string
 	cluster, name, zone, address, data string
 	witness                            bool
-	completion                         string
+	completion, ceph                   string
 }
 
 func installCommand(sess *session.Session) *cobra.Command {
@@ -52,9 +52,12 @@ the executable from the cluster.`,
 	flags.StringVar(&n.cluster, "cluster-name", "argon", "name of the cluster that --init creates")
 	flags.StringVar(&n.join, "join", "", "join the cluster of the server at `ADDRESS`")
 	flags.StringVar(&n.token, "token", "-", "join token, or - to read it from standard input")
+	flags.StringVar(&n.ceph, "ceph", "", "also install Ceph's packages for this `ROLE`: client (use Ceph stores) or server (also run Ceph's daemons)")
 	AddJoinFlags(cmd, &n.name, &n.zone, &n.address, &n.data, &n.witness)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
+		case flags.Changed("ceph") && n.ceph != "client" && n.ceph != "server":
+			return command.Usagef(cmd, "invalid --ceph %q (want client or server)", n.ceph)
 		case n.init && n.join != "":
 			return command.Usagef(cmd, "--init and --join are mutually exclusive")
 		case n.join == "" && flags.Changed("token"):
@@ -87,7 +90,7 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 		}
 	}
 	started, err := install.Run(ctx, install.Options{
-		Witness: n.witness, Completion: n.completion, Output: sess.Err,
+		Witness: n.witness, CephClient: n.ceph != "", CephServer: n.ceph == "server", Completion: n.completion, Output: sess.Err,
 		Progress: func(line string) { fmt.Fprintln(sess.Err, line) },
 	})
 	switch {

@@ -8,6 +8,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
@@ -75,13 +76,13 @@ func state(s *argonv1.Store) output.Cell {
 	switch health := s.GetStatus().GetHealth(); {
 	case s.GetRemoving():
 		return output.Cell{Text: "removing", Color: output.Yellow}
-	case health == record.StoreUnavailable:
+	case health == cephrecord.StoreUnavailable:
 		return output.Cell{Text: "unavailable", Color: output.Red}
 	case s.GetStatus().GetFull():
 		return output.Cell{Text: "full", Color: output.Red}
-	case health == record.StoreDegraded:
+	case health == cephrecord.StoreDegraded:
 		return output.Cell{Text: "degraded", Color: output.Yellow}
-	case health == record.StoreHealthy:
+	case health == cephrecord.StoreHealthy:
 		return output.Cell{Text: "healthy", Color: output.Green}
 	}
 	return output.Cell{Text: "creating", Color: output.Yellow}
@@ -117,10 +118,10 @@ func disks(v view) string {
 	var parts []string
 	for _, d := range v.GetStore().GetDeployment().GetDisks() {
 		condition := record.FormatEnum(d.GetPhase())
-		if d.GetPhase() == record.OSDActive && !d.GetUp() {
+		if d.GetPhase() == cephrecord.OSDActive && !d.GetUp() {
 			condition = "down"
 		}
-		parts = append(parts, fmt.Sprintf("%s on %s (%s)", record.OSDName(d), v.GetServerNames()[d.GetServerId()], cmp.Or(d.GetProblem(), condition)))
+		parts = append(parts, fmt.Sprintf("%s on %s (%s)", cephrecord.OSDName(d), v.GetServerNames()[d.GetServerId()], cmp.Or(d.GetProblem(), condition)))
 	}
 	return strings.Join(parts, ", ")
 }
@@ -138,7 +139,7 @@ func nextStep(v view) string {
 	}
 	for _, disk := range d.GetDisks() {
 		if !disk.GetUp() {
-			return step(record.OSDName(disk), disk.GetServerId(), disk.GetProblem())
+			return step(cephrecord.OSDName(disk), disk.GetServerId(), disk.GetProblem())
 		}
 	}
 	if d != nil && !d.GetCreated() {

@@ -68,6 +68,14 @@ var kinds = []kind{
 		write:      writeNetwork,
 	},
 	{
+		record:     catalog.KindStore,
+		request:    &argonv1.CreateStoreRequest{},
+		changeable: []string{"spec.replicas", "spec.external.monitors"},
+		defaulted:  []string{"spec.type", "spec.replicas", "spec.external.fsid"},
+		read:       (*State).readStores,
+		write:      writeStore,
+	},
+	{
 		record:     catalog.KindVolume,
 		request:    &argonv1.CreateVolumeRequest{},
 		changeable: []string{"deletion_protection", "size_bytes", "replicas", "storage", "labels"},

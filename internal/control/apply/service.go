@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/shareops"
+	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/image"
@@ -36,6 +37,7 @@ type Service struct {
 	Machines    machineops.Machines
 	Apps        appops.Apps
 	Shares      shareops.Shares
+	Stores      storeops.Stores
 	Firewall    networkops.Firewall
 	FloatingIPs networkops.FloatingIPs
 
@@ -52,6 +54,7 @@ func NewService(p *ops.Parts, freezer *volumeops.Freezer, audit AuditFunc) Servi
 		Machines:    machineops.Machines{Parts: p, Freezer: freezer},
 		Apps:        appops.Apps{Parts: p},
 		Shares:      shareops.Shares{Parts: p},
+		Stores:      storeops.Stores{Parts: p},
 		Firewall:    networkops.Firewall{Parts: p},
 		FloatingIPs: networkops.FloatingIPs{Parts: p},
 		audit:       audit,

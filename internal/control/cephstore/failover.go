@@ -5,7 +5,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 )
@@ -59,7 +59,7 @@ func lossCommands(s *argonv1.Store, lost, reported map[string]time.Time) (comman
 	var osds []string
 	for _, disk := range d.GetDisks() {
 		if isNew(disk.GetServerId()) {
-			osds = append(osds, record.OSDName(disk))
+			osds = append(osds, cephrecord.OSDName(disk))
 		}
 	}
 	if len(osds) > 0 && d.GetReplicas() > 1 {

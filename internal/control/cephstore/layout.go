@@ -6,7 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 )
 
@@ -93,22 +93,22 @@ type diskStep struct {
 func planDisk(st *catalog.State, d *argonv1.CephDisk, osd deploy.OSDState) diskStep {
 	remove := d.GetLeaving() || !st.Servers.Has(d.GetServerId())
 	switch phase := d.GetPhase(); {
-	case phase == record.OSDFormatting && remove:
-		return diskStep{phase: record.OSDStopping}
-	case phase == record.OSDActive && evacuates(st, d):
-		return diskStep{phase: record.OSDDraining}
-	case (phase == record.OSDDraining || phase == record.OSDDrained) && !evacuates(st, d):
-		return diskStep{verb: "in", phase: record.OSDActive}
-	case (phase == record.OSDDraining || phase == record.OSDDrained) && osd.In:
-		return diskStep{verb: "out", phase: record.OSDDraining}
-	case phase == record.OSDDraining:
-		return diskStep{ifSafe: true, phase: record.OSDDrained}
-	case phase == record.OSDDrained && remove:
-		return diskStep{ifSafe: true, phase: record.OSDStopping}
-	case phase == record.OSDStopping && !osd.Exists:
-		return diskStep{phase: record.OSDErasing}
-	case phase == record.OSDStopping && !osd.Up:
-		return diskStep{ifSafe: true, verb: "purge", phase: record.OSDErasing}
+	case phase == cephrecord.OSDFormatting && remove:
+		return diskStep{phase: cephrecord.OSDStopping}
+	case phase == cephrecord.OSDActive && evacuates(st, d):
+		return diskStep{phase: cephrecord.OSDDraining}
+	case (phase == cephrecord.OSDDraining || phase == cephrecord.OSDDrained) && !evacuates(st, d):
+		return diskStep{verb: "in", phase: cephrecord.OSDActive}
+	case (phase == cephrecord.OSDDraining || phase == cephrecord.OSDDrained) && osd.In:
+		return diskStep{verb: "out", phase: cephrecord.OSDDraining}
+	case phase == cephrecord.OSDDraining:
+		return diskStep{ifSafe: true, phase: cephrecord.OSDDrained}
+	case phase == cephrecord.OSDDrained && remove:
+		return diskStep{ifSafe: true, phase: cephrecord.OSDStopping}
+	case phase == cephrecord.OSDStopping && !osd.Exists:
+		return diskStep{phase: cephrecord.OSDErasing}
+	case phase == cephrecord.OSDStopping && !osd.Up:
+		return diskStep{ifSafe: true, verb: "purge", phase: cephrecord.OSDErasing}
 	}
 	return diskStep{}
 }

@@ -18,6 +18,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
@@ -143,7 +144,7 @@ func (m *manager) pass(ctx context.Context, st *catalog.State, s *argonv1.Store)
 // finishRemoval deletes a store and its key once every server has removed its daemons.
 func (m *manager) finishRemoval(ctx context.Context, st *catalog.State, s *argonv1.Store) error {
 	for id := range st.Servers.All() {
-		if record.RunsCeph(s, id) {
+		if cephrecord.RunsCeph(s, id) {
 			return nil
 		}
 	}
@@ -176,7 +177,7 @@ func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *argonv1.Sto
 		}
 		next.UsedBytes, next.AvailableBytes = damp(old.GetUsedBytes(), next.GetUsedBytes()), damp(old.GetAvailableBytes(), next.GetAvailableBytes())
 	}
-	if _, err := m.Catalog.ChangeStore(ctx, m.id, func(s *argonv1.Store) { s.Status = next }); err != nil {
+	if _, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) { s.Status = next }); err != nil {
 		return err
 	}
 	m.announce(s, old, next)
@@ -194,7 +195,7 @@ func damp(recorded, measured uint64) uint64 {
 func (m *manager) announce(s *argonv1.Store, old, next *argonv1.StoreStatus) {
 	switch health := record.FormatEnum(next.GetHealth()); next.GetHealth() {
 	case old.GetHealth():
-	case record.StoreHealthy:
+	case cephrecord.StoreHealthy:
 		m.emit(s, argonv1.Severity_SEVERITY_INFO, "store-healthy", "is healthy")
 	default:
 		m.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-"+health, "is "+health+": "+next.GetDetail())

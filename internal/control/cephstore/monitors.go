@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 )
@@ -57,7 +58,7 @@ func AddMonitors(st *catalog.State, s *argonv1.Store) {
 func monitorCandidates(st *catalog.State, s *argonv1.Store) (servers []*argonv1.Server) {
 	for _, server := range slices.AppendSeq(DataServers(st, s), st.Servers.Values()) {
 		id := server.GetMeta().GetId()
-		if CheckServer(st, server) == nil && record.MonitorOn(s, id) == nil && !slices.Contains(servers, server) {
+		if CheckServer(st, server) == nil && cephrecord.MonitorOn(s, id) == nil && !slices.Contains(servers, server) {
 			servers = append(servers, server)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 )
 
@@ -19,7 +19,7 @@ func changing(st *catalog.State, s *argonv1.Store) bool {
 	return d != nil && (!d.GetCreated() ||
 		slices.ContainsFunc(d.GetMonitors(), func(m *argonv1.CephMonitor) bool { return !m.GetJoined() || !stays(st, m) }) ||
 		slices.ContainsFunc(d.GetDisks(), func(disk *argonv1.CephDisk) bool {
-			starting := disk.GetPhase() == record.OSDActive && disk.GetUsedBytes() == 0
+			starting := disk.GetPhase() == cephrecord.OSDActive && disk.GetUsedBytes() == 0
 			return starting || planDisk(st, disk, deploy.OSDState{}) != diskStep{}
 		}))
 }
@@ -36,13 +36,13 @@ func (m *manager) reconcile(ctx context.Context, admin deploy.Admin) error {
 	if err != nil {
 		return err
 	}
-	if s, err = m.Catalog.ChangeStore(ctx, m.id, func(s *argonv1.Store) { recordDisks(m.View.State(), s.GetDeployment(), tree) }); err != nil {
+	if s, err = cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) { recordDisks(m.View.State(), s.GetDeployment(), tree) }); err != nil {
 		return err
 	}
 	st := m.View.State()
 	err = m.reconcileLayout(ctx, admin, st, s, tree)
 	for _, d := range s.GetDeployment().GetDisks() {
-		err = errors.Join(err, m.advanceDisk(ctx, admin, d, planDisk(st, d, tree.OSDs[record.OSDName(d)])))
+		err = errors.Join(err, m.advanceDisk(ctx, admin, d, planDisk(st, d, tree.OSDs[cephrecord.OSDName(d)])))
 	}
 	if err == nil {
 		m.reconciled = m.Now()
@@ -68,7 +68,7 @@ func (m *manager) reconcileMonitors(ctx context.Context, admin deploy.Admin) (*a
 		}
 		AddMonitors(st, s)
 	}
-	s, err := m.Catalog.ChangeStore(ctx, m.id, update)
+	s, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, update)
 	if err != nil {
 		return nil, err
 	}
@@ -80,16 +80,16 @@ func (m *manager) reconcileMonitors(ctx context.Context, admin deploy.Admin) (*a
 		return nil, err
 	}
 	m.emit(s, argonv1.Severity_SEVERITY_INFO, "store-monitor-removed", "monitor "+removed+" removed")
-	return m.Catalog.ChangeStore(ctx, m.id, update)
+	return cephrecord.ChangeStore(ctx, m.Catalog, m.id, update)
 }
 
 // recordDisks copies the OSDs' state to the record, and drops purged disks that no server can erase.
 func recordDisks(st *catalog.State, d *argonv1.CephDeployment, tree deploy.Tree) {
 	d.Disks = slices.DeleteFunc(d.Disks, func(disk *argonv1.CephDisk) bool {
-		return disk.GetPhase() == record.OSDErasing && !st.Servers.Has(disk.GetServerId())
+		return disk.GetPhase() == cephrecord.OSDErasing && !st.Servers.Has(disk.GetServerId())
 	})
 	for _, disk := range d.GetDisks() {
-		osd := tree.OSDs[record.OSDName(disk)]
+		osd := tree.OSDs[cephrecord.OSDName(disk)]
 		if disk.Up = osd.Up; osd.UsedBytes > 0 { // Ceph reports no usage for an OSD that is out.
 			disk.UsedBytes = damp(disk.GetUsedBytes(), osd.UsedBytes)
 		}
@@ -101,16 +101,16 @@ func (m *manager) advanceDisk(ctx context.Context, admin deploy.Admin, d *argonv
 		return nil
 	}
 	if step.ifSafe {
-		if safe, err := admin.SafeToDestroy(ctx, record.OSDName(d)); !safe {
+		if safe, err := admin.SafeToDestroy(ctx, cephrecord.OSDName(d)); !safe {
 			return err
 		}
 	}
 	if step.verb != "" {
-		if err := admin.Do(ctx, []string{"osd", step.verb, record.OSDName(d)}); err != nil {
+		if err := admin.Do(ctx, []string{"osd", step.verb, cephrecord.OSDName(d)}); err != nil {
 			return err
 		}
 	}
-	_, err := m.Catalog.ChangeStore(ctx, m.id, func(s *argonv1.Store) {
+	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) {
 		for _, current := range s.GetDeployment().GetDisks() {
 			if proto.Equal(current, d) { // Otherwise the next pass decides again.
 				current.Phase = step.phase
@@ -165,6 +165,6 @@ func (m *manager) create(ctx context.Context, admin deploy.Admin, d *argonv1.Cep
 	if serving, err := admin.Serving(ctx); !serving {
 		return err
 	}
-	_, err := m.Catalog.ChangeStore(ctx, m.id, func(s *argonv1.Store) { s.Deployment.Created = true })
+	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) { s.Deployment.Created = true })
 	return err
 }

@@ -40,7 +40,7 @@ func ShutdownRisks(st *catalog.State, serverID string) []ShutdownRisk {
 		data = append(data, c.image(i)...)
 	}
 	slices.SortFunc(data, func(a, b ShutdownRisk) int { return cmp.Compare(a.Text, b.Text) })
-	return append(c.quorum(), data...)
+	return slices.Concat(c.quorum(), c.ceph(), data)
 }
 
 type shutdownCheck struct {

@@ -47,7 +47,8 @@ var Files = []string{BinaryPath, unitFile, sysctlFile, completionFile, "/etc/sys
 // package has installed the other files too.
 var packagedUnits = []string{"/usr/lib/systemd/system/argon.service", "/lib/systemd/system/argon.service"}
 
-// dependency is a required executable and the Debian package that provides it.
+// dependency is a required file and the Debian package that provides it. The file is the name of an
+// executable, or an absolute glob pattern for a plugin.
 type dependency struct{ program, debian string }
 
 var (
@@ -61,6 +62,13 @@ var (
 		{"mkfs.xfs", "xfsprogs"},
 		{"ganesha.nfsd", ganeshaPackage},
 	}
+	cephClientDependencies = []dependency{
+		{"rbd", "ceph-common"},
+		{"ceph-fuse", "ceph-fuse"},
+		{"/usr/lib/*/qemu/block-rbd.so", "qemu-block-extra"},
+		{"/usr/lib/*/ganesha/libfsalceph.so", "nfs-ganesha-ceph"},
+	}
+	cephServerDependencies = []dependency{{"ceph-mon", "ceph-mon"}, {"ceph-mgr", "ceph-mgr"}, {"ceph-osd", "ceph-osd"}, {"ceph-mds", "ceph-mds"}}
 )
 
 // ganeshaPackage is NFS-Ganesha's VFS backend, which depends on NFS-Ganesha.
@@ -71,6 +79,8 @@ type Options struct {
 	// Witness indicates that the server runs no machines or apps, and so needs neither QEMU nor
 	// runc.
 	Witness bool
+	// CephClient adds the packages for volumes and shares in Ceph, and CephServer adds Ceph's daemons.
+	CephClient, CephServer bool
 	// Completion is the bash completion script.
 	Completion string
 	// Progress is called with a one-line message for each step.
@@ -105,15 +115,31 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 	return o.start(ctx, changed)
 }
 
+// installed reports whether the host has a dependency.
+func (o Options) installed(d dependency) bool {
+	if filepath.IsAbs(d.program) {
+		found, _ := filepath.Glob(o.root + d.program) // The patterns are constant and valid.
+		return len(found) > 0
+	}
+	_, err := exec.LookPath(d.program)
+	return err == nil
+}
+
 // installDependencies installs any missing executables that the server needs.
 func (o Options) installDependencies(ctx context.Context) error {
 	needs := baseDependencies
 	if !o.Witness {
 		needs = append(needs[:len(needs):len(needs)], workloadDependencies...)
 	}
+	if o.CephClient {
+		needs = slices.Concat(needs, cephClientDependencies)
+	}
+	if o.CephServer {
+		needs = slices.Concat(needs, cephServerDependencies)
+	}
 	var missing []string
 	for _, n := range needs {
-		if _, err := exec.LookPath(n.program); err != nil {
+		if !o.installed(n) {
 			missing = append(missing, n.debian)
 		}
 	}

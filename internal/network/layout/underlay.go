@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 )
 
 // The default range of TCP ports that servers listen on for each other and for administrators.
@@ -26,6 +27,9 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	var u Underlay
 	for port := uint16(firstClusterPort); port <= lastClusterPort; port++ {
 		u.Ports = append(u.Ports, port)
+	}
+	if cephrecord.DeployedStore(st) != nil {
+		u.Ports = append(u.Ports, cephrecord.Ports()...)
 	}
 	for s := range st.Servers.Values() {
 		for _, text := range []string{s.GetAddress(), s.GetDataAddress()} {

@@ -152,7 +152,7 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 	for _, i := range ops.SortByName(st.ImagesOn(id)) {
 		left = append(left, record.Hintf("copy of image %s", i.GetMeta().GetName()))
 	}
-	return left
+	return append(left, ops.PlainHints(CephDependencies(st, id))...)
 }
 
 // machineWaits describes why a machine is still on a drained server.
@@ -242,6 +242,9 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 	}
 	if len(fewer) > 0 {
 		costs = append(costs, "rebuilt from the other replicas: "+describe.Names("volume", fewer))
+	}
+	if needed := CephDependencies(st, id); len(needed) > 0 {
+		costs = append(costs, "rebuilt if Ceph has other replicas and a quorum, and otherwise lost: "+strings.Join(needed, ", "))
 	}
 	return costs
 }

@@ -46,7 +46,7 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	for range placement.ReplicasOn(st, id) {
 		v.Replicas++
 	}
-	v.Disks = diskViews(st, s)
+	v.Disks = append(diskViews(st, s), osdViews(st, s)...)
 	blockers := DrainBlockers(st, s)
 	v.Draining, v.Hints = ops.Texts(blockers), ops.Actionable(blockers...)
 	for _, d := range s.GetDisks() {

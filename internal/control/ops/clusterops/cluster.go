@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/image/fetch"
@@ -204,6 +205,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	}
 	apiview.CountWorkloads(res, st)
 	res.Shutdown = clustershutdown.Progress(st)
+	res.Stores = ops.SortedRecords(&st.Stores)
 	res.VolumesTotal = uint32(st.Volumes.Len())
 	for v := range st.Volumes.Values() {
 		if health, _ := apiview.VolumeHealth(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
@@ -219,7 +221,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 }
 
 func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) []*argonv1.Hint {
-	return slices.Concat(ops.PlainHints(apiview.CatalogWarnings(load)), apiview.Warnings(st), ops.PlainHints(CertificateWarnings(st, now)), caWarnings(st, now))
+	return slices.Concat(ops.PlainHints(apiview.CatalogWarnings(load)), apiview.Warnings(st), apiview.StoreWarnings(st), ops.PlainHints(CertificateWarnings(st, now)), caWarnings(st, now))
 }
 
 // Warnings returns the same warnings as Status, based on this server's view of the catalog.
@@ -257,6 +259,9 @@ func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 	}
 	if slices.Contains(mask, "cpu_overcommit") && set.GetCpuOvercommit() == 0 {
 		return nil, ops.Invalidf("invalid CPU overcommit 0 (want 1 to %d vCPUs per CPU)", maxCPUOvercommit)
+	}
+	if err := (storeops.Stores{Parts: s.Parts}).CheckDefault(ctx, set.GetDefaultStore()); err != nil {
+		return nil, err
 	}
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
@@ -87,6 +88,9 @@ func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volu
 		if !ok {
 			return ops.Errorf(ops.ReasonNotFound, "%s: secret %q does not exist", is, use.GetName()).
 				Suggest(ops.Remedy(ops.ActionCreate, "secret", use.GetName()))
+		}
+		if store := cephrecord.StoreWithKey(st, use.GetName()); store != nil {
+			return ops.Errorf(ops.ReasonNotAllowed, "%s: secret %s is the key of store %s, and cannot be given to a workload", is, use.GetName(), store.GetMeta().GetName())
 		}
 		use.Version = secret.Latest(s)
 		if use.GetVariable() == "" {

@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
@@ -45,7 +46,7 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 		next := &argonv1.Secret{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
 		same = false
 		if known {
-			if err := ops.CheckRevision("secret", old.GetMeta(), req); err != nil {
+			if err := cmp.Or(ops.CheckRevision("secret", old.GetMeta(), req), checkNotStoreKey(st, name)); err != nil {
 				return err
 			}
 			was, err := s.Parts.Secrets.Open(ctx, old, secret.Latest(old))
@@ -82,6 +83,14 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 		return nil, ops.NotFound("secret", name)
 	}
 	return &argonv1.SetSecretResponse{Secret: secretView(st, now), Unchanged: same}, nil
+}
+
+// checkNotStoreKey returns an error if a secret holds the key of a Ceph store.
+func checkNotStoreKey(st *catalog.State, name string) error {
+	if store := cephrecord.StoreWithKey(st, name); store != nil {
+		return ops.Errorf(ops.ReasonInUse, "%s is the key of store %s: change or remove the store instead", ops.Resource{Kind: "secret", Name: name}, store.GetMeta().GetName())
+	}
+	return nil
 }
 
 func noSecretKey(name string, err error) error {
@@ -187,7 +196,7 @@ func (s Secrets) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequ
 		if !ok {
 			return ops.NotFound("secret", name)
 		}
-		if err := ops.CheckRevision("secret", old.GetMeta(), req); err != nil {
+		if err := cmp.Or(ops.CheckRevision("secret", old.GetMeta(), req), checkNotStoreKey(st, name)); err != nil {
 			return err
 		}
 		apps, machines := secretUsers(st, name)
@@ -232,6 +241,9 @@ func (s Secrets) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretV
 	name := req.GetName()
 	if !usesSecret(st, req) {
 		return nil, ops.Errorf(ops.ReasonNotAllowed, "machine %.40q does not use version %d of secret %.130q", req.GetMachineId(), req.GetVersion(), name)
+	}
+	if err := checkNotStoreKey(st, name); err != nil {
+		return nil, err
 	}
 	found, ok := ops.ByName(&st.Secrets, name)
 	if !ok {

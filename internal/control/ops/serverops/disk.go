@@ -8,6 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
@@ -22,6 +23,9 @@ func checkClass(class string) error {
 
 // SetDisk changes a disk's class or whether it is being evacuated.
 func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*argonv1.SetDiskResponse, error) {
+	if storeops.IsOSD(req.GetDisk()) {
+		return s.setOSD(ctx, req)
+	}
 	view, err := s.changeServer(ctx, req, "", "", func(st *catalog.State, server *argonv1.Server) error {
 		d := record.Disk(server, req.GetDisk())
 		if d == nil {
@@ -42,6 +46,14 @@ func (s Servers) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*arg
 		return nil, err
 	}
 	return &argonv1.SetDiskResponse{Server: view}, nil
+}
+
+func (s Servers) setOSD(ctx context.Context, req *argonv1.SetDiskRequest) (*argonv1.SetDiskResponse, error) {
+	if err := (storeops.Stores{Parts: s.Parts}).SetDisk(ctx, req); err != nil {
+		return nil, err
+	}
+	res, err := s.GetServer(ctx, &argonv1.GetServerRequest{Name: req.GetName()})
+	return &argonv1.SetDiskResponse{Server: res.GetServer()}, err
 }
 
 // stranded returns the volumes whose replicas would have to leave disk d but fit nowhere else. next

@@ -12,10 +12,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -111,6 +113,11 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	}
 	after := st.Clone()
 	after.Servers.Put(id, next)
+	if store := cephrecord.DeployedStore(st); len(cephrecord.OSDsOn(store, id)) > 0 {
+		if err := storeops.CheckReplicas(after, store); err != nil {
+			return err
+		}
+	}
 	var stuck, local []string
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		switch {

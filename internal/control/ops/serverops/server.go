@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -113,6 +114,10 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	}
 	if force {
 		return nil
+	}
+	if needed := apiview.CephDependencies(st, id); len(needed) > 0 {
+		return ops.Errorf(ops.ReasonInUse, "%s has %s, so the server cannot be removed", ops.Resource{Kind: "server", Name: name}, strings.Join(needed, ", ")).
+			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
 	}
 	var machines, volumes, replicas, local []string
 	for _, m := range ops.SortByName(st.MachinesOn(id)) {

@@ -5,6 +5,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -35,6 +36,10 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		return nil, ops.NotFound("server", name)
 	}
 	id := server.GetMeta().GetId()
+	if m := cephrecord.MonitorOn(cephrecord.DeployedStore(st), id); m != nil && address != "" && address != m.GetAddress() {
+		return nil, ops.Errorf(ops.ReasonInUse, "%s runs a Ceph monitor, whose address cannot change", ops.Resource{Kind: "server", Name: name}).
+			Suggest(ops.Remedy(ops.ActionEvacuate, "server", name))
+	}
 	if id == s.Parts.ServerID {
 		if err := s.changeLocalAddress(ctx, req); err != nil {
 			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "server", Name: name}, err)

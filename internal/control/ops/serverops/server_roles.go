@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -56,6 +57,9 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 		if !slices.ContainsFunc(ops.SortedRecords(&after.Servers), role.has) {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s is the last server that %s, so it must keep that role", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
 		}
+	}
+	if store := cephrecord.DeployedStore(st); cephrecord.RunsCeph(store, next.GetMeta().GetId()) && (!record.HasRole(next, record.RoleStore) || !record.HasRole(next, record.RoleVote)) {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s needs the store and vote roles to run Ceph for store %s: evacuate it and remove its Ceph disks first", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, store.GetMeta().GetName())
 	}
 	if record.HasRole(next, record.RoleStore) {
 		return nil

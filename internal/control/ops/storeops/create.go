@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/cephstore"
@@ -82,11 +83,11 @@ func checkConflicts(st *catalog.State, req *argonv1.CreateStoreRequest) error {
 	if _, exists := ops.ByName(&st.Stores, name); exists {
 		return ops.AlreadyExists(catalog.KindStore, name)
 	}
-	if other := st.DeployedStore(); other != nil && external == nil {
+	if other := cephrecord.DeployedStore(st); other != nil && external == nil {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: a cluster can deploy only one Ceph store: add the disks to store %s", subject(name), other.GetMeta().GetName())
 	}
 	key := external.GetKeySecret()
-	if key != "" && (st.StoreWithKey(key) != nil || len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
+	if key != "" && (cephrecord.StoreWithKey(st, key) != nil || len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
 		return ops.Errorf(ops.ReasonInUse, "%s: secret %s is used by a workload or another store", subject(name), key)
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
@@ -43,7 +43,7 @@ func (s Stores) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*argo
 		return res, appendDisk(store, disk)
 	}
 	_, err = s.change(ctx, req.GetStore(), func(_ *catalog.State, _ *catalog.Txn, next *argonv1.Store) error { return appendDisk(next, disk) })
-	res.Disk = record.OSDName(disk)
+	res.Disk = cephrecord.OSDName(disk)
 	return res, err
 }
 
@@ -70,7 +70,7 @@ func (s Stores) inspect(ctx context.Context, st *catalog.State, req *argonv1.Add
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CephDisk{Uuid: uuid.NewString(), ServerId: id, Path: req.GetPath(), SizeBytes: found.GetSizeBytes(), Phase: record.OSDFormatting}, nil
+	return &argonv1.CephDisk{Uuid: uuid.NewString(), ServerId: id, Path: req.GetPath(), SizeBytes: found.GetSizeBytes(), Phase: cephrecord.OSDFormatting}, nil
 }
 
 func (s Stores) inspectDevice(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
@@ -88,8 +88,8 @@ func appendDisk(store *argonv1.Store, disk *argonv1.CephDisk) error {
 	if d == nil {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is an external Ceph cluster, whose disks Argon does not manage", subject(name))
 	}
-	for _, other := range record.OSDsOn(store, disk.GetServerId()) {
-		if other.GetPath() == disk.GetPath() && other.GetPhase() == record.OSDFormatting {
+	for _, other := range cephrecord.OSDsOn(store, disk.GetServerId()) {
+		if other.GetPath() == disk.GetPath() && other.GetPhase() == cephrecord.OSDFormatting {
 			return ops.Invalidf("%s: device %s is already being added", subject(name), disk.GetPath())
 		}
 	}
@@ -112,9 +112,9 @@ func (s Stores) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) error 
 		if !ok {
 			return ops.NotFound(catalog.KindServer, req.GetName())
 		}
-		next := proto.CloneOf(st.DeployedStore())
-		disks := record.OSDsOn(next, server.GetMeta().GetId())
-		i := slices.IndexFunc(disks, func(d *argonv1.CephDisk) bool { return record.OSDName(d) == req.GetDisk() })
+		next := proto.CloneOf(cephrecord.DeployedStore(st))
+		disks := cephrecord.OSDsOn(next, server.GetMeta().GetId())
+		i := slices.IndexFunc(disks, func(d *argonv1.CephDisk) bool { return cephrecord.OSDName(d) == req.GetDisk() })
 		if i < 0 {
 			return ops.NotFound("disk", req.GetDisk())
 		}
@@ -127,7 +127,7 @@ func (s Stores) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) error 
 		if req.GetLeaving() {
 			return CheckReplicas(st, next)
 		}
-		if disks[i].GetPhase() >= record.OSDStopping {
+		if disks[i].GetPhase() >= cephrecord.OSDStopping {
 			return ops.Errorf(ops.ReasonBeingRemoved, "disk %s is already being destroyed: add it again afterwards", req.GetDisk())
 		}
 		return nil

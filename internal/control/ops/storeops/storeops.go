@@ -12,8 +12,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
@@ -87,11 +87,17 @@ func editable(st *catalog.State, name string) (*argonv1.Store, error) {
 }
 
 // CheckDefault returns an error unless the named store can be the cluster's default store.
-func CheckDefault(st *catalog.State, name string) error {
-	if name == "local" {
+func (s Stores) CheckDefault(ctx context.Context, name string) error {
+	switch name {
+	case "", "mirror":
+		return nil
+	case "local":
 		return ops.Invalidf("the store local cannot be the default, because its volumes cannot fail over")
 	}
-	_, err := editable(st, name)
+	st, err := s.Parts.CurrentState(ctx)
+	if err == nil {
+		_, err = editable(st, name)
+	}
 	return err
 }
 
@@ -161,7 +167,7 @@ func (s Stores) RemoveStore(ctx context.Context, req *argonv1.RemoveStoreRequest
 		next := proto.CloneOf(old)
 		id, next.Removing = next.GetMeta().GetId(), true
 		if d := next.GetDeployment(); d != nil {
-			record.DropCephServers(d, func(serverID string) bool { return !st.Leases.Has(serverID) })
+			cephrecord.DropCephServers(d, func(serverID string) bool { return !st.Leases.Has(serverID) })
 		}
 		txn.Put(next)
 		return nil
@@ -189,7 +195,7 @@ func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
 		}
 	}
 	for id, server := range st.Servers.All() {
-		if !force && record.RunsCeph(s, id) && !st.Leases.Has(id) {
+		if !force && cephrecord.RunsCeph(s, id) && !st.Leases.Has(id) {
 			down = append(down, server.GetMeta().GetName())
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 )
 
 // The names that a deployed cluster uses.
@@ -25,15 +27,6 @@ const (
 
 	metadataPool = "shares-metadata"
 	dataPool     = "shares-data"
-)
-
-// The TCP ports of Ceph's daemons. The range is Ceph 16's default. Ceph 18's default range would
-// include Argon's own ports.
-const (
-	MonitorPort       = 3300
-	LegacyMonitorPort = 6789
-	FirstDaemonPort   = 6800
-	LastDaemonPort    = 7300
 )
 
 // Packages names the Debian packages that a server needs to run Ceph's daemons.
@@ -54,7 +47,7 @@ func MonHost(addresses ...string) string {
 	var vectors []string
 	for _, a := range addresses {
 		vectors = append(vectors, fmt.Sprintf("[v2:%s,v1:%s]",
-			net.JoinHostPort(a, strconv.Itoa(MonitorPort)), net.JoinHostPort(a, strconv.Itoa(LegacyMonitorPort))))
+			net.JoinHostPort(a, strconv.Itoa(cephrecord.MonitorPort)), net.JoinHostPort(a, strconv.Itoa(cephrecord.LegacyMonitorPort))))
 	}
 	return strings.Join(vectors, ",")
 }
@@ -85,7 +78,7 @@ ms_bind_port_max = %d
 run_dir = %s
 crash_dir = %s/crash
 crush_location = %s
-%s`, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, FirstDaemonPort, LastDaemonPort, n.RunDir, n.Dir,
+%s`, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, cephrecord.FirstDaemonPort, cephrecord.LastDaemonPort, n.RunDir, n.Dir,
 		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), fixedOptions)
 }
 

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
 
@@ -36,22 +36,22 @@ type clusterStatus struct {
 func Health(ctx context.Context, c *cephcli.Client) (*argonv1.StoreStatus, error) {
 	var cluster clusterStatus
 	if err := c.JSON(ctx, &cluster, "ceph", "status"); err != nil {
-		return &argonv1.StoreStatus{Health: record.StoreUnavailable, Detail: connectionError(c, err).Error()}, err
+		return &argonv1.StoreStatus{Health: cephrecord.StoreUnavailable, Detail: connectionError(c, err).Error()}, err
 	}
 	return cluster.summarize(), nil
 }
 
 func (c clusterStatus) summarize() *argonv1.StoreStatus {
-	status := &argonv1.StoreStatus{Health: record.StoreHealthy}
+	status := &argonv1.StoreStatus{Health: cephrecord.StoreHealthy}
 	var messages []string
 	for _, code := range slices.Sorted(maps.Keys(c.Health.Checks)) {
 		check := c.Health.Checks[code]
 		if check.Muted {
 			continue
 		}
-		status.Health = max(status.GetHealth(), record.StoreDegraded)
+		status.Health = max(status.GetHealth(), cephrecord.StoreDegraded)
 		if code == "PG_AVAILABILITY" {
-			status.Health = record.StoreUnavailable
+			status.Health = cephrecord.StoreUnavailable
 		}
 		message, _, _ := strings.Cut(check.Summary.Message, ": ") // Counters follow, which change constantly.
 		messages = append(messages, message)

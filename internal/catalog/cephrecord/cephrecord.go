@@ -1,10 +1,16 @@
-package record
+// Package cephrecord finds, interprets and updates the catalog's records of Ceph stores. It does not
+// contact Ceph.
+package cephrecord
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // The phases of an OSD, in order.
@@ -57,3 +63,55 @@ func DropCephServers(d *argonv1.CephDeployment, drop func(serverID string) bool)
 	d.Monitors = slices.DeleteFunc(d.Monitors, func(m *argonv1.CephMonitor) bool { return drop(m.GetServerId()) })
 	d.Disks = slices.DeleteFunc(d.Disks, func(disk *argonv1.CephDisk) bool { return drop(disk.GetServerId()) })
 }
+
+// DeployedStore returns the store whose daemons run on the cluster's servers, or nil. There is at
+// most one, because monitors have fixed ports.
+func DeployedStore(st *catalog.State) *argonv1.Store {
+	for s := range st.Stores.Values() {
+		if s.GetDeployment() != nil {
+			return s
+		}
+	}
+	return nil
+}
+
+// StoreWithKey returns the store whose CephX key is in the named secret, or nil.
+func StoreWithKey(st *catalog.State, secret string) *argonv1.Store {
+	for s := range st.Stores.Values() {
+		if s.GetCeph().GetKeySecret() == secret {
+			return s
+		}
+	}
+	return nil
+}
+
+// ChangeStore applies change to the current record of a store, and returns the result. It writes the
+// record only if it differs, because every server receives it. change may be called more than once.
+func ChangeStore(ctx context.Context, s *catalog.Store, id string, change func(*argonv1.Store)) (*argonv1.Store, error) {
+	return s.Stores.Update(ctx, id, func(next *argonv1.Store) error {
+		old := proto.CloneOf(next)
+		if change(next); proto.Equal(old, next) {
+			return catalog.ErrUnchanged
+		}
+		return nil
+	})
+}
+
+// The TCP ports of Ceph's daemons. The range is Ceph 16's default. Ceph 18's default range would
+// include Argon's own ports.
+const (
+	MonitorPort       = 3300
+	LegacyMonitorPort = 6789
+	FirstDaemonPort   = 6800
+	LastDaemonPort    = 7300
+)
+
+// Ports returns every TCP port on which the daemons may listen.
+func Ports() []uint16 {
+	ports := []uint16{MonitorPort, LegacyMonitorPort}
+	for port := uint16(FirstDaemonPort); port <= LastDaemonPort; port++ {
+		ports = append(ports, port)
+	}
+	return ports
+}
+
