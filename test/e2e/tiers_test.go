@@ -44,6 +44,8 @@ var longTier = []string{
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
 	// emulated guests, which takes too long for CI.
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
+	// These tests run Ceph on several servers.
+	"TestStoreFailover", "TestStoreMembership",
 	// This test requires failover within the lease TTL, which a busy machine cannot guarantee.
 	"TestRedundantNetworks",
 	// These slow tests would take CI past its time limit.

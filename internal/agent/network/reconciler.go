@@ -206,6 +206,8 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 		case catalog.KindServer:
 			rebuild = rebuild || layout.ChangedByServer(n.state.Servers.Get(r.ID), st.Servers.Get(r.ID))
 			concerned = concerned || r.ID == n.serverID // its BGP routers may have changed
+		case catalog.KindStore: // Workloads must not reach the ports of a deployed store.
+			rebuild = rebuild || n.state.Stores.Has(r.ID) != st.Stores.Has(r.ID)
 		case catalog.KindFloatingIP:
 			concerned = true
 		case catalog.KindMachine:
