@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/test/harness"
@@ -150,7 +150,7 @@ func cephMoveInterrupted(t *testing.T, c *harness.Cluster) {
 	primary, other := c.S(2), c.S(1)
 	c.Argon(other, "volume", "create", "moving", "--size", "128MiB")
 	for pattern, store := range []string{"big", "mirror"} {
-		c.Eventually("the store is healthy", func() bool { return getStore(t, c, other, "big").GetStatus().GetHealth() == record.StoreHealthy })
+		c.Eventually("the store is healthy", func() bool { return getStore(t, c, other, "big").GetStatus().GetHealth() == cephrecord.StoreHealthy })
 		uri, end, err := c.Connect(primary, "moving")
 		must(t, err)
 		fioVerify(t, uri, pattern+1)
