@@ -25,7 +25,7 @@ func startCephShare(t *testing.T, servers int) cephShare {
 	}
 	c := cephShare{harness.Up(t, devcluster.Options{Servers: servers, Netns: true})}
 	c.argon("cluster set --balance off")
-	c.CreateCephStore("big", c.S(1))
+	createCephStore(t, c.Cluster, "big", c.S(1))
 	t.Cleanup(func() {
 		if t.Failed() {
 			out, _ := c.S(1).Exec(context.Background(), "app", "logs", "home")

@@ -190,7 +190,7 @@ func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
 		}
 	}
 	for _, share := range ops.SortByName(st.SharesIn(name)) {
-		if !force || !share.GetRemoving() {
+		if !force || share.GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			shares = append(shares, share.GetMeta().GetName())
 		}
 	}

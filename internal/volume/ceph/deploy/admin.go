@@ -66,6 +66,7 @@ func (a Admin) CreatePools(ctx context.Context, l Layout) error {
 		l.createPool(Pool, l.Bulk), l.createPool(dataPool, l.Bulk), l.createPool(metadataPool, false),
 		[]string{"osd", "pool", "application", "enable", Pool, "rbd"},
 		[]string{"fs", "new", FileSystem, metadataPool, dataPool},
+		[]string{"fs", "set", FileSystem, "standby_count_wanted", "0"}, // A store with one monitor has no standby.
 	)
 }
 
