@@ -30,7 +30,7 @@ TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzi
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
 	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
 	tpm2=tpm2-tools efibootmgr=efibootmgr ganesha.nfsd=nfs-ganesha-vfs
-CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph=ceph-common rbd=ceph-common nbdkit=nbdkit
+CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph-mds=ceph-mds ceph=ceph-common rbd=ceph-common
 
 # The compiler and the linters use less CPU time with a larger heap. Tests keep Go's defaults.
 build within build-race lint proto-check generate: export GOGC := 400
@@ -67,11 +67,11 @@ needs-test:
 
 .PHONY: needs-ci
 needs-ci:
-	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS) $(CI_NEEDS)
+	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS) $(CI_NEEDS) $(CEPH_NEEDS)
 
 .PHONY: needs-ceph
 needs-ceph: ## Install Ceph and nbdkit, the optional baselines for make bench
-	@scripts/need.sh $(CEPH_NEEDS)
+	@scripts/need.sh $(CEPH_NEEDS) nbdkit=nbdkit
 
 $(GUEST): $(wildcard test/guest/* test/guest/counter/*)
 	@mkdir -p $(@D)

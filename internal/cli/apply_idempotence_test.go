@@ -42,6 +42,10 @@ var baseDocuments = map[string][]string{
 	"floating-ip": {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
 }
 
+// sampledKinds lists the kinds that need base documents. A store cannot be created without Ceph, so
+// TestStore in test/e2e applies its documents instead.
+var sampledKinds = slices.DeleteFunc(slices.Clone(apply.Kinds), func(kind string) bool { return kind == "store" })
+
 // minimalMessages holds the required fields of each protobuf message type. The test adds these
 // fields when it sets a field in a message that the YAML document does not contain yet.
 var minimalMessages = map[protoreflect.Name]string{
@@ -250,7 +254,7 @@ func TestApplyIsIdempotent(t *testing.T) {
 	// Several resource kinds share the same message types, so a test value counts as covered if any
 	// kind accepts it.
 	covered, rejected := map[string]bool{}, map[string][]string{}
-	for _, kind := range apply.Kinds {
+	for _, kind := range sampledKinds {
 		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), bytesize.Parse)
 		if err != nil || len(baseDocuments[kind]) == 0 {
 			t.Fatalf("kind %s needs a base document (error: %v)", kind, err)

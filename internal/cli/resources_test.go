@@ -12,7 +12,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // expect runs a command, and checks its exit status and that its output contains want.
@@ -41,7 +40,7 @@ var richDocuments = map[string][]string{
 func TestGetRoundTrip(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
-	for _, kind := range apply.Kinds {
+	for _, kind := range sampledKinds {
 		if len(baseDocuments[kind]) == 0 {
 			t.Errorf("kind %s needs a base document", kind)
 		}

@@ -101,3 +101,14 @@ func TestRunShowsWhyAptFailed(t *testing.T) {
 		t.Errorf("%v, printed %q, called:\n%s", err, &h.printed, calls)
 	}
 }
+
+func TestInstallsMissingCephPackages(t *testing.T) {
+	h := newHost(t, "apt-get", "ip", "rbd", "ceph-mon")
+	h.write("/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so", "")
+	var got string
+	o := Options{Witness: true, CephClient: true, CephServer: true, Progress: func(line string) { got = line }, Output: &h.printed, root: h.root}
+	const want = "installing ceph-fuse nfs-ganesha-ceph ceph-mgr ceph-osd ceph-mds"
+	if err := o.installDependencies(t.Context()); err != nil || got != want {
+		t.Errorf("got %q, %v; want %q", got, err, want)
+	}
+}

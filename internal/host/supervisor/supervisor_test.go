@@ -161,6 +161,9 @@ func executeCommand(c *Client, dir string, words []string) string {
 		if pid, err = c.Start(ctx, proc.Process{ID: arg(1), Path: "sleep", Args: []string{"3600"}, Dir: dir, LogPath: filepath.Join(dir, arg(1)+".log")}); err == nil {
 			return strconv.Itoa(pid)
 		}
+	case "service": // Run a service that writes its PID to a file.
+		script := `echo $$ >"$0.new" && mv "$0.new" "$0" && exec sleep 3600`
+		_, err = c.SetServices(ctx, []proc.Service{{ID: arg(1), Command: []string{"sh", "-c", script, filepath.Join(dir, arg(1))}, LogDir: dir}})
 	case "begin": // Start a guest without waiting for the supervisor.
 		go executeCommand(c, dir, []string{"start", arg(1)})
 	case "groups":

@@ -2,6 +2,7 @@ package layout
 
 import (
 	"fmt"
+	"net/netip"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -27,6 +28,17 @@ func TestUnderlay(t *testing.T) {
 		proto.Merge(changed, change)
 		if !ChangedByServer(b, changed) {
 			t.Errorf("%v does not update the rules", change)
+		}
+	}
+}
+
+func TestUnderlayIncludesDeployedCeph(t *testing.T) {
+	st := catalog.NewState()
+	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1"})
+	st.Stores.Put("big", &argonv1.Store{Deployment: &argonv1.CephDeployment{}})
+	for to, want := range map[string]bool{"192.0.2.1:3300": true, "192.0.2.1:7300": true, "192.0.2.1:7301": false, "192.0.2.9:3300": false} {
+		if got := UnderlayOf(st, "a").IsClusterPort(netip.MustParseAddrPort(to)); got != want {
+			t.Errorf("IsClusterPort(%s) = %t, want %t", to, got, want)
 		}
 	}
 }
