@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -27,6 +28,15 @@ var shareTargets = []struct {
 	{"plain", startPlainGanesha},
 	{"mirror", func(b *testing.B, c *harness.Cluster, name string) string {
 		return createShare(b, c, name, "--replicas", "2")
+	}},
+	{"cephfs", func(b *testing.B, c *harness.Cluster, name string) string {
+		cephtest.Require(b)
+		args := []string{"store", "create", "big"}
+		for _, s := range c.Servers() {
+			args = append(args, "--disk", s.Name+":"+cephtest.Device(b, 8<<30))
+		}
+		c.Argon(c.S(1), args...)
+		return createShare(b, c, name, "--store", "big")
 	}},
 }
 

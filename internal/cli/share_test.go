@@ -17,9 +17,9 @@ func TestShareRefusals(t *testing.T) {
 	const web = `{kind: app, name: new, spec: {volumes: [{name: v, path: /v}], template: {container: {imageId: app}, shares: [%]}}}`
 	for document, want := range map[string]string{
 		`{kind: share, name: new, spec: {sizeBytes: 100MiB}}`:                                                       "too small",
-		`{kind: share, name: new, spec: {store: local}}`: "unknown store",
-		`{kind: share, name: new, spec: {store: big, replicas: 3}}`: "replica count applies only",
-		`{kind: app, name: new, spec: {template: {container: {imageId: app, serverMount: {path: /x}}}}}`: "only to the mounts",
+		`{kind: share, name: new, spec: {store: local}}`:                                                            "unknown store",
+		`{kind: share, name: new, spec: {store: big, replicas: 3}}`:                                                 "replica count applies only",
+		`{kind: app, name: new, spec: {template: {container: {imageId: app, serverMount: {path: /x}}}}}`:            "only to the mounts",
 		`{kind: share, name: web}`:                                                                                  "already exists",
 		`{kind: share, name: new, snapshotShare: files}`:                                                            "both a source share and a snapshot",
 		`{kind: share, name: files, spec: {sizeBytes: 320MiB}}`:                                                     "cannot shrink",

@@ -2,9 +2,11 @@ package e2e_test
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -26,6 +28,9 @@ func startCephShare(t *testing.T, servers int) cephShare {
 	c := cephShare{harness.Up(t, devcluster.Options{Servers: servers, Netns: true})}
 	c.argon("cluster set --balance off")
 	createCephStore(t, c.Cluster, "big", c.S(1))
+	if servers > 1 { // Faults then affect neither Ceph nor the consoles.
+		c.argon("server set s1 --roles vote,store")
+	}
 	t.Cleanup(func() {
 		if t.Failed() {
 			out, _ := c.S(1).Exec(context.Background(), "app", "logs", "home")
@@ -63,19 +68,11 @@ func (c cephShare) eventuallyIn(app, script string) {
 	})
 }
 
-// startMachine boots a machine that has mounted the share at /mnt/home.
-func (c cephShare) startMachine() *shareClient {
-	c.argon("image import nfs", harness.NFSImage(c.T))
-	c.argon("machine create dev --image nfs --memory 160MiB --share home:/mnt/home")
-	dev := newShareClient(c.Cluster, c.S(1), "dev")
-	dev.mount(shareView(c.Cluster, c.S(1), "home"))
-	return dev
-}
-
-// shellImage returns an archive of a root file system with BusyBox and the ledger program.
+// shellImage returns an archive of a root file system with BusyBox and flock.
 func shellImage(t *testing.T) string {
-	const script = `mkdir bin && cp "$(which busybox)" "$0" bin && bin/busybox --install bin && tar -cf root.tar bin`
-	cmd := exec.Command("sh", "-c", script, harness.StaticBinary(t, "ledger", "./test/guest/ledger"))
+	const script = `mkdir bin && cp "$(which busybox)" bin && bin/busybox --install bin &&
+		tar -chf root.tar bin /usr/bin/flock $(ldd /usr/bin/flock | grep -o '/[^ ]*')`
+	cmd := exec.Command("sh", "-c", script)
 	cmd.Dir = t.TempDir()
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build the image: %v: %s", err, out)
@@ -113,7 +110,10 @@ func (c cephShare) checkOwnership() {
 }
 
 func (c cephShare) checkMachine() {
-	dev := c.startMachine()
+	c.argon("image import nfs", harness.NFSImage(c.T))
+	c.argon("machine create dev --image nfs --memory 160MiB --share home:/mnt/home")
+	dev := newShareClient(c.Cluster, c.S(1), "dev")
+	dev.mount(shareView(c.Cluster, c.S(1), "home"))
 	dev.must("grep first /mnt/home/file && echo guest >/mnt/home/guest && chown 1000 /mnt/home/guest")
 	c.in("web", "grep guest /data/guest; test $(stat -c %u /data/guest) = 1000; echo changed >/data/guest")
 	dev.must("grep changed /mnt/home/guest")
@@ -177,16 +177,58 @@ func (c cephShare) checkRemoval() {
 }
 
 // TestCephShareFailover kills a server that runs both the file server and an instance with a lock.
-// Another instance must get the lock, and a machine must keep its own lock and open file.
+// Another instance must get the lock, and a machine must keep its open file.
 func TestCephShareFailover(t *testing.T) {
 	c := startCephShare(t, 3)
-	s, victim := c.S(1), c.S(2)
-	c.argon("app stop home")
-	for _, other := range []string{"s1", "s3"} {
-		c.argon("server drain " + other + " --yes")
+	s := c.S(1)
+	victim := c.ByName(c.Running(s, "home"))
+	survivor := c.Other(s.Name, victim.Name)
+	c.argon("server set " + victim.Name + " --label fate=lost")
+	c.argon("server set " + survivor.Name + " --label fate=spared")
+	c.argon("app run holder "+shellImage(t)+" --on-label fate=lost --share home:/data -- sh -c",
+		"exec 3>/data/lock; flock 3; echo synced | dd of=/data/file conv=fsync; touch /locked; exec sleep 9999")
+	c.eventuallyIn("holder", "test -e /locked")
+	c.argon("app run waiter --image holder --on-label fate=spared --share home:/data -- sleep 9999")
+	c.in("waiter", "! flock -n /data/lock true")
+	c.argon("image import nfs", harness.NFSImage(t))
+	c.argon("machine create dev --image nfs --memory 160MiB --replicas 3 --share home:/mnt/home")
+	if c.Running(s, "dev") != survivor.Name {
+		c.Migrate(s, "dev", survivor)
 	}
-	c.argon("app start home")
-	c.argon("app run holder " + shellImage(t) + " --singleton --stop-timeout 1s --share home:/data -- sleep 9999")
-	_, _ = s, victim
-	_ = time.Now
+	dev := newShareClient(c.Cluster, s, "dev")
+	dev.mount(shareView(c.Cluster, s, "home"))
+	dev.must("exec 3>/mnt/home/open && echo before >&3 && sync")
+
+	must(t, victim.Kill(t.Context()))
+	lost := time.Now()
+	c.eventuallyIn("waiter", "flock -n /data/lock grep synced /data/file")
+	t.Logf("the lock was free after %v", time.Since(lost))
+	dev.must("echo after >&3 && sync")
+	t.Logf("the machine wrote again after %v", time.Since(lost))
+	c.in("waiter", `test "$(echo $(cat /data/open))" = "before after"`)
+	if !slices.ContainsFunc(c.Servers(), func(s *devcluster.Server) bool {
+		log, _ := os.ReadFile(s.LogPath())
+		return strings.Contains(string(log), "evicting a CephFS client")
+	}) {
+		t.Error("no server evicted the lost clients")
+	}
+}
+
+// TestCephShareSuites runs the suites of TestShareSuites in two apps that mount a subvolume directly.
+func TestCephShareSuites(t *testing.T) {
+	c := startCephShare(t, 1)
+	c.argon("share resize home 2GiB")
+	const options = " --memory 1GiB --stop-timeout 1s --share home:/data -- sleep 9999"
+	c.argon("app run a " + harness.ShareClientImage(t) + ".tar" + options) // the guest's root file system
+	c.argon("app run b --image a" + options)
+	for i, suite := range shareSuites {
+		t.Run(suite.name, func(t *testing.T) {
+			open := func(app string) *shareClient {
+				k := &shareClient{Console: c.For(t).Shell(c.S(1), app), c: c.For(t), name: app}
+				k.must(fmt.Sprintf("mkdir -p /data/%d && cd /data/%[1]d", i))
+				return k
+			}
+			suite.run(open("a"), open("b"))
+		})
+	}
 }

@@ -37,6 +37,8 @@ var longTier = []string{
 	"TestCephVolumes", "TestCephServerLoss",
 	// Shares with Debian guests as clients.
 	"TestFullShare", "TestShareSuites",
+	// Shares in Ceph.
+	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites",
 	// Several power cycles of a whole cluster.
 	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults",
 	// These tests run inside an emulated machine that acts as the server.

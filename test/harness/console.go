@@ -24,7 +24,18 @@ type Console struct {
 // Console opens a machine's console through a server. It stays open until the test ends.
 func (c *Cluster) Console(s *devcluster.Server, machine string) *Console {
 	c.T.Helper()
-	cmd := exec.Command(Binary(c.T), "--dir", s.Dir, "machine", "console", machine)
+	return c.console(s, "machine", "console", machine)
+}
+
+// Shell is like Console, but starts a shell in an instance of an app.
+func (c *Cluster) Shell(s *devcluster.Server, app string) *Console {
+	c.T.Helper()
+	return c.console(s, "app", "exec", app, "--", "bash")
+}
+
+func (c *Cluster) console(s *devcluster.Server, args ...string) *Console {
+	c.T.Helper()
+	cmd := exec.Command(Binary(c.T), append([]string{"--dir", s.Dir}, args...)...)
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		c.T.Fatal(err)

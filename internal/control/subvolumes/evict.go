@@ -3,7 +3,6 @@ package subvolumes
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -61,9 +60,9 @@ func (l Leader) evictStale(ctx context.Context, store string, timeout time.Durat
 	if err := l.View.Sync(ctx); err != nil {
 		return err
 	}
-	for _, name := range clientsOf(l.View.State(), store, l.Lost()).stale(sessions) {
-		l.Log.Info("evicting a CephFS client", "store", store, "client", name)
-		err = errors.Join(err, cephfs.Evict(ctx, client, name))
+	for _, s := range clientsOf(l.View.State(), store, l.Lost()).stale(sessions) {
+		l.Log.Info("evicting a CephFS client", "store", store, "client", s.Hostname)
+		err = errors.Join(err, cephfs.Fence(ctx, client, s))
 	}
 	return err
 }
@@ -89,14 +88,13 @@ func clientsOf(st *catalog.State, store string, lost map[string]time.Time) clien
 	return c
 }
 
-// stale returns the host names of the sessions to evict. It ignores the clients that this cluster did
+// stale returns the sessions to evict. It ignores the clients that this cluster did
 // not start, because others may use the same file system.
-func (c clients) stale(sessions []cephfs.Session) (names []string) {
+func (c clients) stale(sessions []cephfs.Session) (list []cephfs.Session) {
 	for _, s := range sessions {
 		if c.users[s.User] && shares.IsCephHostname(s.Hostname) && !c.hostnames[s.Hostname] {
-			names = append(names, s.Hostname)
+			list = append(list, s)
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return list
 }

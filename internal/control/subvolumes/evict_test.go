@@ -26,11 +26,11 @@ func TestStaleClients(t *testing.T) {
 		{User: user, Hostname: "laptop"},
 		{User: cephfs.User("of-another-cluster", false), Hostname: "argon-instance-foreign-1"},
 	}
-	want := []string{"argon-instance-pinned-2", "argon-instance-removed-2", "argon-instance-running-1", "argon-instance-stopped-2"}
-	for _, name := range want {
-		sessions = append(sessions, cephfs.Session{User: user, Hostname: name})
+	var want []cephfs.Session
+	for _, name := range []string{"argon-instance-pinned-2", "argon-instance-removed-2", "argon-instance-running-1", "argon-instance-stopped-2"} {
+		want = append(want, cephfs.Session{User: user, Hostname: name})
 	}
-	if got := clientsOf(st.Relink(), "big", map[string]time.Time{"down": {}}).stale(sessions); !slices.Equal(got, want) {
+	if got := clientsOf(st.Relink(), "big", map[string]time.Time{"down": {}}).stale(slices.Concat(sessions, want)); !slices.Equal(got, want) {
 		t.Errorf("stale clients = %q, want %q", got, want)
 	}
 }

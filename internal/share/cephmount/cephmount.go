@@ -44,6 +44,22 @@ func installed(program string) bool {
 	return err == nil
 }
 
+// ClientGroup is the real group ID of the Ceph clients in a container's cgroup. It exempts them from
+// the filter that keeps workloads from Ceph's ports. No workload is given this ID.
+const ClientGroup = 1<<31 - 2
+
+// InStorageNetwork calls f in the given network namespace, with permission to connect to Ceph.
+// Processes that f starts inherit both, but goroutines do not.
+func InStorageNetwork(network *os.File, f func() error) error {
+	return nsenter.Do(network, func() error {
+		// The raw system call changes only this thread, which nsenter discards.
+		if _, _, errno := unix.RawSyscall(unix.SYS_SETGID, ClientGroup, 0, 0); errno != 0 {
+			return os.NewSyscallError("setgid", errno)
+		}
+		return f()
+	})
+}
+
 // Mount is a mounted subvolume.
 type Mount struct {
 	name, dir string
@@ -57,7 +73,7 @@ type Mount struct {
 // have its own UTS namespace. The caller must call Close.
 func New(ctx context.Context, m share.Mount, dir string, network *os.File, log io.Writer) (*Mount, error) {
 	mount := &Mount{name: m.Name, dir: dir}
-	err := nsenter.Do(network, func() error {
+	err := InStorageNetwork(network, func() error {
 		if m.Ceph.FUSE {
 			return mount.startFUSE(ctx, m, log)
 		}
@@ -82,7 +98,7 @@ func mountInKernel(m share.Mount, dir string) error {
 		flags |= unix.MS_RDONLY
 	}
 	// With noshare, each mount has its own session, which can be evicted alone.
-	options := fmt.Sprintf("name=%s,secret=%s,mds_namespace=%s,ms_mode=prefer-crc,mount_timeout=15,noshare,noacl", m.Ceph.User, m.Ceph.Key, m.Ceph.FileSystem)
+	options := fmt.Sprintf("name=%s,secret=%s,mds_namespace=%s,ms_mode=prefer-secure,mount_timeout=15,noshare,noacl", m.Ceph.User, m.Ceph.Key, m.Ceph.FileSystem)
 	return unix.Mount(strings.Join(monitors, ",")+":"+m.Ceph.Path, dir, "ceph", flags, options)
 }
 

@@ -14,12 +14,13 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/host/nsenter"
+	"github.com/argon-cluster/argon/internal/share/cephmount"
 	"github.com/argon-cluster/argon/internal/share/firewall"
 )
 
@@ -33,6 +34,7 @@ const port = 2048
 type Relay struct {
 	listener *net.TCPListener
 	host     *os.File
+	ports    []firewall.PortRange
 }
 
 // Listen intercepts the connections to Ceph in the caller's network namespace. They are forwarded
@@ -53,7 +55,7 @@ func Listen(monitors []netip.AddrPort, host *os.File) (*Relay, error) {
 	if err != nil {
 		return nil, fmt.Errorf("intercept connections to Ceph: %w", err)
 	}
-	return &Relay{listener: l, host: host}, nil
+	return &Relay{listener: l, host: host, ports: ports}, nil
 }
 
 // addFallbackRoute adds a default route of last resort, for addresses of the given length. A
@@ -88,11 +90,11 @@ func (r *Relay) Serve(ctx context.Context) error {
 func (r *Relay) forward(ctx context.Context, inside *net.TCPConn) {
 	defer inside.Close()
 	to, err := originalDestination(inside)
-	if err != nil || to.Port() == port {
+	if err != nil || !r.mayBeCeph(to) {
 		return
 	}
 	var outside net.Conn
-	err = nsenter.Do(r.host, func() (err error) {
+	err = cephmount.InStorageNetwork(r.host, func() (err error) {
 		outside, err = new(net.Dialer).DialContext(ctx, "tcp", to.String())
 		return err
 	})
@@ -111,6 +113,12 @@ func (r *Relay) forward(ctx context.Context, inside *net.TCPConn) {
 	<-ctx.Done()
 	_, _ = inside.Close(), outside.Close()
 	copying.Wait()
+}
+
+// mayBeCeph reports whether a destination may be a Ceph daemon. The redirect is no proof of that,
+// because the file server can change its own nftables rules.
+func (r *Relay) mayBeCeph(to netip.AddrPort) bool {
+	return to.Addr().IsGlobalUnicast() && slices.ContainsFunc(r.ports, func(p firewall.PortRange) bool { return p.First <= to.Port() && to.Port() <= p.Last })
 }
 
 // originalDestination returns the address that a redirected connection was made to. Package unix has

@@ -36,7 +36,7 @@ type entry struct {
 }
 
 // mounted reports whether the entry's file system is mounted at its path.
-func (e entry) mounted() bool { return localMountAt(e.Path).device == e.Device }
+func (e entry) mounted() bool { return mountAt("self", e.Path).device == e.Device }
 
 // Attach mounts the directory source of a process's mount namespace at path, unless it is mounted
 // there already. The path must be an empty directory or missing.
@@ -56,6 +56,11 @@ func (t *Table) attach(id string, pid int, source, path string) error {
 	if err := CheckTarget(path); err != nil {
 		return err
 	}
+	target, err := openDir(path, true)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
 	device := mountAt(strconv.Itoa(pid), source).device
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", pid))
 	if err != nil {
@@ -75,18 +80,41 @@ func (t *Table) attach(id string, pid int, source, path string) error {
 	}
 	defer unix.Close(tree)
 	data, err := json.Marshal(entry{Path: path, Device: device})
-	if err := errors.Join(err, os.MkdirAll(path, 0o755), os.MkdirAll(t.Dir, 0o700), renameio.WriteFile(filepath.Join(t.Dir, id), data, 0o600)); err != nil {
+	if err := errors.Join(err, os.MkdirAll(t.Dir, 0o700), renameio.WriteFile(filepath.Join(t.Dir, id), data, 0o600)); err != nil {
 		return err
 	}
-	return unix.MoveMount(tree, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH)
+	return unix.MoveMount(tree, "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+}
+
+// openDir opens a directory, and optionally creates it and its parents. It follows no symlinks, with
+// which a user who can write to a parent could redirect the mount.
+func openDir(path string, create bool) (*os.File, error) {
+	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	switch {
+	case err == nil:
+		return os.NewFile(uintptr(fd), path), nil
+	case errors.Is(err, unix.ELOOP):
+		return nil, errors.New("the path contains a symbolic link")
+	case !create || !errors.Is(err, unix.ENOENT):
+		return nil, err
+	}
+	parent, err := openDir(filepath.Dir(path), true)
+	if err != nil {
+		return nil, err
+	}
+	defer parent.Close()
+	if err := unix.Mkdirat(int(parent.Fd()), filepath.Base(path), 0o755); err != nil {
+		return nil, err
+	}
+	return openDir(path, false)
 }
 
 // CheckTarget returns an error if a mount at path would hide anything.
 func CheckTarget(path string) error {
-	if localMountAt(path).device != "" {
+	if mountAt("self", path).device != "" {
 		return errors.New("another file system is mounted there")
 	}
-	dir, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	dir, err := openDir(path, false)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -103,7 +131,7 @@ func CheckTarget(path string) error {
 // UnmountUnlessBusy unmounts the share at path, if there is one. It reports whether open files
 // prevented that.
 func UnmountUnlessBusy(path string) (busy bool) {
-	return localMountAt(path).isShare() && errors.Is(unix.Unmount(path, unix.UMOUNT_NOFOLLOW), unix.EBUSY)
+	return mountAt("self", path).isShare() && errors.Is(unix.Unmount(path, unix.UMOUNT_NOFOLLOW), unix.EBUSY)
 }
 
 // Detach removes a container's mount, if it has one, and fails the mount's pending requests.

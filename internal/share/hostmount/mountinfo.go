@@ -2,7 +2,6 @@ package hostmount
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 )
 
@@ -26,12 +25,4 @@ func mountAt(process, path string) (m mountInfo) {
 		}
 	}
 	return m
-}
-
-// localMountAt is like mountAt for this process, and resolves symlinks in the path's parent.
-func localMountAt(path string) mountInfo {
-	if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
-		path = filepath.Join(parent, filepath.Base(path))
-	}
-	return mountAt("self", path)
 }

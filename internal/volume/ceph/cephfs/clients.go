@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
@@ -16,6 +17,8 @@ import (
 type Session struct {
 	User     string `json:"entity_id"`
 	Hostname string `json:"hostname"`
+	// Address is the client's address with its nonce.
+	Address string `json:"-"`
 }
 
 func firstRank(c *cephcli.Client) string { return "mds." + c.FileSystem + ":0" }
@@ -24,9 +27,11 @@ func firstRank(c *cephcli.Client) string { return "mds." + c.FileSystem + ":0" }
 func Sessions(ctx context.Context, c *cephcli.Client) (list []Session, err error) {
 	var sessions []struct {
 		Metadata Session `json:"client_metadata"`
+		Instance string  `json:"inst"` // such as "client.4305 192.0.2.1:0/1234"
 	}
 	err = c.JSON(ctx, &sessions, "ceph", "tell", firstRank(c), "session", "ls")
 	for _, s := range sessions {
+		_, s.Metadata.Address, _ = strings.Cut(s.Instance, " ")
 		list = append(list, s.Metadata)
 	}
 	return list, err
@@ -35,6 +40,13 @@ func Sessions(ctx context.Context, c *cephcli.Client) (list []Session, err error
 // Evict blocklists the clients with this host name, and releases their locks and capabilities.
 func Evict(ctx context.Context, c *cephcli.Client, hostname string) error {
 	_, err := c.Run(ctx, "ceph", "tell", firstRank(c), "session", "evict", "client_metadata.hostname="+hostname)
+	return err
+}
+
+// Fence blocklists a client that may still be running. The metadata servers then drop its session.
+// Unlike the entry that Evict adds, this one does not expire after an hour.
+func Fence(ctx context.Context, c *cephcli.Client, s Session) error {
+	_, err := c.Run(ctx, "ceph", "osd", "blocklist", "add", s.Address, strconv.Itoa(cephcli.BlocklistSeconds))
 	return err
 }
 
