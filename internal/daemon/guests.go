@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/share/cephmount"
 )
 
 // RunSupervised is like Run for a server that runs its guests in QEMU and whose parent process is a
@@ -130,7 +131,7 @@ func (o *Options) clusterPorts(withCeph bool) loopback.Ports {
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}
 	if withCeph {
-		ports.TCP = append(ports.TCP, cephrecord.Ports()...)
+		ports.Storage, ports.StorageGroup = cephrecord.Ports(), cephmount.ClientGroup
 	}
 	return ports
 }

@@ -24,7 +24,12 @@ import (
 const dnsPort = 53
 
 // Ports lists the ports that guests may not reach on any address.
-type Ports struct{ TCP, UDP []uint16 }
+type Ports struct {
+	TCP, UDP []uint16
+	// Storage lists more TCP ports. They stay open to threads whose real group ID is StorageGroup.
+	Storage      []uint16
+	StorageGroup int32
+}
 
 // Block makes the kernel reject connect and send calls to loopback addresses or to the given ports,
 // for all processes in the cgroups in d. The filter also applies to processes that are already
@@ -126,12 +131,20 @@ func refuseIPv4(ports Ports) asm.Instructions {
 // the label "address".
 func refusePorts(ports Ports) asm.Instructions {
 	code := asm.Instructions{
+		asm.Mov.Reg(asm.R6, asm.R1),
+		asm.FnGetCurrentUidGid.Call(),
+		asm.RSh.Imm(asm.R0, 32), // the group ID
+		asm.Mov.Reg(asm.R1, asm.R6),
 		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word),
 		asm.HostTo(asm.BE, asm.R2, asm.Half),
 		asm.LoadMem(asm.R3, asm.R1, offsetProtocol, asm.Word),
 		asm.JEq.Imm(asm.R3, unix.IPPROTO_UDP, "udp"),
 	}
 	for _, port := range ports.TCP {
+		code = append(code, asm.JEq.Imm(asm.R2, int32(port), "refuse"))
+	}
+	code = append(code, asm.JEq.Imm(asm.R0, ports.StorageGroup, "address"))
+	for _, port := range ports.Storage {
 		code = append(code, asm.JEq.Imm(asm.R2, int32(port), "refuse"))
 	}
 	code = append(code, asm.Ja.Label("address"), asm.Mov.Reg(asm.R2, asm.R2).WithSymbol("udp"))
