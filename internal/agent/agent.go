@@ -192,7 +192,7 @@ func (a *Agent) pass(ctx context.Context, st *catalog.State) time.Duration {
 	machines.Plan(volumes, images)
 	replicas.Plan(images)
 	images.Plan()
-	rbdimage.Plan(plan, a.ServerID, a.RBD)
+	rbdimage.Reconciler{ServerID: a.ServerID, Images: a.RBD, RequestImage: a.images.Request}.Plan(plan, images.Has)
 	next := plan.Execute(ctx)
 	machines.Watch(ctx)
 	volumes.Watch(ctx)

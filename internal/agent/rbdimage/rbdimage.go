@@ -15,19 +15,32 @@ type Maintainer interface {
 	Maintain(ctx context.Context, v *argonv1.Volume, i *argonv1.RbdImage) error
 }
 
-// Plan adds the next job for each RBD image that the server maintains.
-func Plan(plan *reconcile.Plan, serverID string, images Maintainer) {
+// Reconciler plans the work on RBD images.
+type Reconciler struct {
+	ServerID string
+	Images   Maintainer
+	// RequestImage asks for a copy of an Argon image on this server.
+	RequestImage func(ctx context.Context, imageID string) error
+}
+
+// Plan adds the next job for each RBD image that the server maintains. hasImage reports whether the
+// server has a copy of an Argon image.
+func (r Reconciler) Plan(plan *reconcile.Plan, hasImage func(imageID string) bool) {
 	if plan.State.Stores.Len() == 0 {
 		return
 	}
-	for v := range plan.State.VolumesOn(serverID) {
-		if v.GetMaintenanceServerId() != serverID {
+	for v := range plan.State.VolumesOn(r.ServerID) {
+		if v.GetMaintenanceServerId() != r.ServerID {
 			continue
 		}
 		for _, i := range v.GetRbdImages() {
-			if task := rbd.NextTask(v, i); task != rbd.TaskNone {
-				run := func(ctx context.Context) error { return images.Maintain(ctx, v, i) }
-				plan.Add("rbd/"+i.GetName(), reconcile.Job{Step: string(task), Cancelable: true, Run: run})
+			task, base := rbd.NextTask(v, i), i.GetBaseImageId()
+			job := reconcile.Job{Step: string(task), Cancelable: true, Run: func(ctx context.Context) error { return r.Images.Maintain(ctx, v, i) }}
+			if task == rbd.TaskCreate && base != "" && !hasImage(base) {
+				job.Step, job.Run = "fetch image", func(ctx context.Context) error { return r.RequestImage(ctx, base) }
+			}
+			if task != rbd.TaskNone {
+				plan.Add("rbd/"+i.GetName(), job)
 			}
 		}
 	}

@@ -178,6 +178,9 @@ func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, 
 	if why := driver.For(v).AttachBlocker(st, v, serverID); why != "" {
 		return why
 	}
+	if err := driver.CheckClient(st, v, serverID); err != nil && want.use == forConnection {
+		return err.Error() // The connection would hold up a move to Ceph.
+	}
 	a := v.GetAttachment()
 	if a == nil || overdue || a.GetServerId() == serverID || !placement.Alive(st, a.GetServerId()) {
 		return ""

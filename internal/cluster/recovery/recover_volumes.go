@@ -9,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/ceph/rbd"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
@@ -48,6 +49,17 @@ func markUnclean(v *argonv1.Volume) {
 	}
 }
 
+// distrustStoreState accounts for what may have happened in Ceph since the backup: other clients may
+// have opened the volume's image, and the target of a move may no longer be blank.
+func distrustStoreState(v *argonv1.Volume) {
+	if i := record.RBDImage(v); i != nil {
+		i.Client = rbd.UnknownClient
+	}
+	if m := v.GetMove(); m != nil {
+		m.Attempt = max(m.GetAttempt(), 1)
+	}
+}
+
 // advanceGenerations raises the generation of every volume in the restored catalog, and calls
 // markUnclean on each volume.
 //
@@ -64,6 +76,7 @@ func (r *Recovery) advanceGenerations(ctx context.Context, store *catalog.Store)
 				return fmt.Errorf("advance the generation of volume %s: %w", saved.GetMeta().GetName(), err)
 			}
 			markUnclean(v)
+			distrustStoreState(v)
 			v.Generation = restoredGeneration(v.GetGeneration(), now)
 			txn.Put(v)
 		}

@@ -33,6 +33,12 @@ func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyRe
 		report.Warnings = append(report.Warnings, res.GetWarnings()...)
 		return err
 	}
+	// Resize first, because a change of the store starts a move, during which a resize is refused.
+	if slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "size_bytes" }) {
+		if _, err := mutate(ctx, c, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()}); err != nil {
+			return err
+		}
+	}
 	if slices.ContainsFunc(s.changes, func(c Change) bool { return under(c.Mask, []string{"storage", "labels", "replicas"}) }) {
 		res, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Replicas: as.GetReplicas(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels})
 		if err != nil {
@@ -45,10 +51,7 @@ func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyRe
 			return err
 		}
 	}
-	if slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "size_bytes" }) {
-		_, err = mutate(ctx, c, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()})
-	}
-	return err
+	return nil
 }
 
 func writeApp(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {

@@ -103,10 +103,16 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.Slot) (*argonv1.Volume, error) {
 	v := apps.NewVolume(p.st, want, place.Number)
 	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
-	if g.GetSpec().GetTemplate().GetContainer().GetBus() && !record.External(v) { // The bus volume holds the messages of all apps.
+	if g.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
+		if record.External(v) {
+			v.Store, v.StoreName = driver.Engine(driver.MirrorName)
+		}
 		storage := &argonv1.Storage{ServerLabels: map[string]string{record.RoleLabel: record.VoteRole}}
 		proto.Merge(storage, v.GetStorage())
 		v.Storage = storage
+	}
+	if store := catalog.Named(&p.st.Stores, v.GetStoreName()); record.External(v) && (store == nil || store.GetRemoving()) {
+		return nil, fmt.Errorf("store %s does not exist", v.GetStoreName())
 	}
 	choose := func() ([]string, error) {
 		replicas := placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}

@@ -62,12 +62,6 @@ func (d *dirtyLog) take() (written, zeroed []volume.Range) {
 	return volume.MergeRanges(written), volume.MergeRanges(zeroed)
 }
 
-func (d *dirtyLog) backlogged() bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return len(d.written)+len(d.zeroed) > maxBacklogWrites || volume.TotalLen(d.written) > maxBacklogBytes
-}
-
 // copier copies a volume that is in use to a blank target.
 //
 // A change is logged after it completes, and its range is copied in a later round. Rounds do not
@@ -85,12 +79,15 @@ func (c *copier) copyAll(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list the volume's data: %w", err)
 	}
+	// Listing can take minutes. The target is still blank, so the changes so far count as existing data.
+	written, _ := c.dirty.take()
+	ranges = volume.MergeRanges(append(ranges, written...))
 	for window := range volume.SplitRanges(ranges, windowSize) {
 		if err := c.copyRanges(ctx, []volume.Range{window}, true); err != nil {
 			return err
 		}
 		c.progress.Store(window.End)
-		if err := c.catchUp(ctx); err != nil {
+		if err := c.copyChanges(ctx, true); err != nil {
 			return err
 		}
 	}
@@ -98,31 +95,27 @@ func (c *copier) copyAll(ctx context.Context) error {
 	return nil
 }
 
-func (c *copier) catchUp(ctx context.Context) error {
-	if c.dirty.backlogged() {
-		c.gate.Lock()
-		defer c.gate.Unlock()
-	}
-	return c.copyChanges(ctx)
-}
-
 // synchronize makes every change that completed before the call durable on the target.
 func (c *copier) synchronize(ctx context.Context) error {
-	if err := c.copyChanges(ctx); err != nil {
+	if err := c.copyChanges(ctx, false); err != nil {
 		return err
 	}
 	return do(ctx, "target", c.target, &volume.Request{Op: volume.OpFlush})
 }
 
 // copyChanges runs one round. Zeroing comes first, because a written range is read from the source
-// and is therefore correct whichever change was last.
-func (c *copier) copyChanges(ctx context.Context) error {
+// and is therefore correct whichever change was last. If throttle is true, a large backlog pauses the volume.
+func (c *copier) copyChanges(ctx context.Context, throttle bool) error {
 	written, zeroed := c.dirty.take()
 	err := forEach(ctx, volume.SplitRanges(zeroed, windowSize), func(ctx context.Context, r volume.Range) error {
 		return do(ctx, "target", c.target, &volume.Request{Op: volume.OpZero, Off: r.Start, Len: r.Len()})
 	})
 	if err != nil {
 		return err
+	}
+	if throttle && (len(written) > maxBacklogWrites || volume.TotalLen(written) > maxBacklogBytes) {
+		c.gate.Lock()
+		defer c.gate.Unlock()
 	}
 	return c.copyRanges(ctx, written, false)
 }

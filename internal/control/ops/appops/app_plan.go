@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file validates app specs and fills in defaults.
@@ -193,6 +194,9 @@ func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
 			user := volumeops.MachineUsing(st, old)
 			if user != nil && user.GetInstanceOf().GetAppId() != g.GetMeta().GetId() {
 				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, old.GetMeta().GetName(), volumeops.DescribeOwner(user))
+			}
+			if store := v.GetStorage().GetStore(); user == nil && store != "" && store != driver.StoreName(old) {
+				return ops.Invalidf("%s: volume %s exists in store %s: omit the store, or move the volume first", is, old.GetMeta().GetName(), driver.StoreName(old))
 			}
 		} else if err := volumeops.CheckAppVolume(st, v); err != nil {
 			return err

@@ -105,7 +105,8 @@ func setDrive(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 	if image == "" {
 		return nil
 	}
-	return addMedium(p, st, txn, m, volumeops.CreateOptions{Name: mediumName(st, m, image), Image: image, Medium: drive})
+	// The default store does not apply, so that inserting a CD never makes a machine depend on Ceph.
+	return addMedium(p, st, txn, m, volumeops.CreateOptions{Name: mediumName(st, m, image), Image: image, Medium: drive, Store: driver.Default})
 }
 
 // checkBoot returns an error if the machine is set to boot from the network but cannot. It also

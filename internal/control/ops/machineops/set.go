@@ -241,10 +241,8 @@ func setDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Mach
 			return ops.Errorf(ops.ReasonUnsuitable, "%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
 				ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, at), volume, ops.ServerName(st, home))
 		}
-		if at := m.GetAssignment().GetServerId(); at != "" {
-			if err := driver.CheckClient(st, v, at); err != nil {
-				return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "machine", Name: name}, err)
-			}
+		if err := checkCephClient(st, m, v); err != nil {
+			return err
 		}
 		v = proto.CloneOf(v)
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
@@ -296,7 +294,20 @@ func createDisks(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.M
 		if err != nil {
 			return err
 		}
+		if err := checkCephClient(st, m, v); err != nil {
+			return err
+		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
+	}
+	return nil
+}
+
+// checkCephClient returns an error if the server of a running machine lacks the Ceph client for a new disk.
+func checkCephClient(st *catalog.State, m *argonv1.Machine, v *argonv1.Volume) error {
+	if at := m.GetAssignment().GetServerId(); at != "" {
+		if err := driver.CheckClient(st, v, at); err != nil {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
+		}
 	}
 	return nil
 }

@@ -11,6 +11,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
+	nbdproto "github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
 
 // This file implements the side of an attachment that its users see. The goroutine that opens the
@@ -88,8 +90,12 @@ func (a *attachment) Submit(r *volume.Request) {
 	}
 }
 
+// maxIOErrors is the number of gateways that must report EIO for a request before the request fails. A
+// damaged object would otherwise stall the whole volume forever.
+const maxIOErrors = 3
+
 func (a *attachment) execute(r *volume.Request) error {
-	for {
+	for ioErrors := 0; ; {
 		a.io.RLock()
 		s, err := a.session, r.CheckRange(a.Size())
 		if a.ctx.Err() != nil {
@@ -104,7 +110,14 @@ func (a *attachment) execute(r *volume.Request) error {
 		if err == nil {
 			return nil
 		}
-		s.fail(fmt.Errorf("%s at offset %d: %w", r.Op, r.Off, err))
+		err = fmt.Errorf("%s at offset %d: %w", r.Op, r.Off, err)
+		if nbdclient.Errno(err) == nbdproto.EIO {
+			ioErrors++
+		}
+		if ioErrors == maxIOErrors {
+			return err
+		}
+		s.fail(err)
 	}
 }
 

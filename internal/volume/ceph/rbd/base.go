@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"sync"
 	"syscall"
@@ -53,9 +52,6 @@ func (s *Store) cloneBase(ctx context.Context, clone image, imageID string) erro
 func uploadPrefix(clone image) string { return clone.name + ".upload-" }
 
 func upload(ctx context.Context, path string, base, clone image) error {
-	if _, err := os.Stat(path); err != nil {
-		return errors.New("no available server has both a copy of the volume's image and the Ceph client")
-	}
 	temporary := base.sibling(fmt.Sprintf("%s%08x", uploadPrefix(clone), rand.Uint32()))
 	if err := temporary.runLong(ctx, "import", features, path); err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -150,17 +151,49 @@ func (i image) watchers(ctx context.Context) (addresses []string, err error) {
 	return addresses, err
 }
 
+// UnknownClient replaces the recorded address of an image's client when the record may be outdated.
+// Every client that has the image open or locked is then fenced.
+const UnknownClient = "unknown"
+
+type lock struct{ ID, Locker, Address string }
+
+func (i image) locks(ctx context.Context) (locks []lock, err error) {
+	err = i.query(ctx, &locks, "lock", "ls")
+	return locks, ignore(syscall.ENOENT, err)
+}
+
+func (i image) fenceAll(ctx context.Context) error {
+	addresses, err := i.watchers(ctx)
+	if err != nil {
+		return ignore(syscall.ENOENT, err)
+	}
+	locks, err := i.locks(ctx)
+	for _, l := range locks {
+		addresses = append(addresses, l.Address)
+	}
+	for _, address := range slices.Compact(addresses) {
+		err = errors.Join(err, i.fence(ctx, address))
+	}
+	return err
+}
+
 // fence blocklists a client, if address is not empty, and removes its exclusive lock. The lock must not
 // be left for librbd to break, because librbd would replace the blocklist entry with one that lasts an
 // hour. The option that changes this duration makes Ceph 16 fail to break locks at all.
 func (i image) fence(ctx context.Context, address string) error {
-	if address == "" {
+	switch address {
+	case "":
 		return nil
+	case UnknownClient:
+		return i.fenceAll(ctx)
 	}
-	var locks []struct{ ID, Locker, Address string }
+	var locks []lock
 	g, both := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.blocklist(both, address) })
-	g.Go(func() error { return ignore(syscall.ENOENT, i.query(both, &locks, "lock", "ls")) })
+	g.Go(func() (err error) {
+		locks, err = i.locks(both)
+		return err
+	})
 	if err := g.Wait(); err != nil {
 		return err
 	}

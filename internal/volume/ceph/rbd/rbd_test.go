@@ -34,7 +34,8 @@ type fixture struct {
 func TestRBD(t *testing.T) {
 	f := &fixture{ceph: cephtest.Start(t), images: t.TempDir()}
 	t.Run("clones and snapshots", f.clonesAndSnapshots)
-	t.Run("fencing", f.fencing)
+	t.Run("fencing", func(t *testing.T) { f.fencing(t, false) })
+	t.Run("fencing after a catalog restore", func(t *testing.T) { f.fencing(t, true) })
 	t.Run("gateway crash", f.gatewayCrash)
 	t.Run("conformance", func(t *testing.T) {
 		storetest.RunExternal(t, storetest.External{
@@ -120,13 +121,16 @@ func checkContent(t *testing.T, when string, d volume.Device, want []byte) {
 
 // fencing checks that Ceph rejects a primary that never learns of its successor. The old gateway has
 // not written yet, so it holds no exclusive lock that librbd could break.
-func (f *fixture) fencing(t *testing.T) {
+func (f *fixture) fencing(t *testing.T, restored bool) {
 	records := storetest.NewRecords()
 	f.create(t, records, newVolume("v", mib, nil))
 	isolated := f.open(t, records)
 	isolated.View = storetest.NewRecords()
 	old := attach(t, isolated, "v")
 	stale := old.session
+	if restored {
+		records.Change("v", func(v *argonv1.Volume) { record.RBDImage(v).Client = UnknownClient })
+	}
 
 	successor := attach(t, f.open(t, records), "v")
 	must(t, storetest.Do(successor, fill(0, mib, 'b')))

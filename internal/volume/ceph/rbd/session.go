@@ -132,7 +132,7 @@ func (a *attachment) open() (*session, error) {
 		if err := i.fence(a.ctx, previous); err != nil { // R2
 			return nil, fmt.Errorf("fence the previous primary: %w", err)
 		}
-		if previous != a.fenced {
+		if previous != a.fenced && previous != UnknownClient {
 			a.fenced = previous
 			a.background.Go(func() { a.renewFence(i, previous) })
 		}
