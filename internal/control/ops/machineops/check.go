@@ -7,6 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/control/ops"
@@ -77,6 +78,9 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 	is := ops.Resource{Kind: "machine", Name: machine}
 	for _, p := range ports {
 		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
+		if store := cephrecord.DeployedStore(st); store != nil && !p.GetUdp() && slices.Contains(cephrecord.Ports(), uint16(p.GetClusterPort())) {
+			return ops.Errorf(ops.ReasonInUse, "%s: port %s is reserved for the Ceph daemons of store %s: publish another port", is, word, store.GetMeta().GetName())
+		}
 		for _, s := range ops.SortedRecords(&st.Servers) {
 			if what := reservedPortUse(s, p); what != "" {
 				return ops.Errorf(ops.ReasonInUse, "%s: port %s is used by server %s for %s: publish another port", is, word, s.GetMeta().GetName(), what)

@@ -51,7 +51,7 @@ func (s Stores) CreateStore(ctx context.Context, req *argonv1.CreateStoreRequest
 	id := store.GetMeta().GetId()
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, catalog.KindStore, id, req.GetName(), "store-created", "created")
 	return &argonv1.CreateStoreResponse{
-		Store: view(st, cmp.Or(st.Stores.Get(id), store)), Warnings: append(redundancyWarnings(store), clientWarnings(st)...),
+		Store: view(st, cmp.Or(st.Stores.Get(id), store)), Warnings: append(storeWarnings(store), clientWarnings(st)...),
 	}, nil
 }
 
@@ -86,9 +86,25 @@ func checkConflicts(st *catalog.State, req *argonv1.CreateStoreRequest) error {
 	if other := cephrecord.DeployedStore(st); other != nil && external == nil {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: a cluster can deploy only one Ceph store: add the disks to store %s", subject(name), other.GetMeta().GetName())
 	}
+	if external == nil {
+		return checkPortsFree(st, name)
+	}
 	key := external.GetKeySecret()
 	if key != "" && (cephrecord.StoreWithKey(st, key) != nil || len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
 		return ops.Errorf(ops.ReasonInUse, "%s: secret %s is used by a workload or another store", subject(name), key)
+	}
+	return nil
+}
+
+// checkPortsFree returns an error if a workload publishes a port that Ceph's daemons need.
+func checkPortsFree(st *catalog.State, store string) error {
+	reserved := cephrecord.Ports()
+	for m := range st.MachinesPublished() {
+		for _, p := range m.GetSpec().GetPorts() {
+			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {
+				return ops.Errorf(ops.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes", subject(store), p.GetClusterPort(), record.Noun(m), m.GetMeta().GetName())
+			}
+		}
 	}
 	return nil
 }
@@ -125,9 +141,10 @@ func (s Stores) planDeployment(ctx context.Context, st *catalog.State, store *ar
 	return CheckReplicas(st, store)
 }
 
-func redundancyWarnings(s *argonv1.Store) []string {
+func storeWarnings(s *argonv1.Store) []string {
 	switch d := s.GetDeployment(); {
 	case d == nil:
+		return []string{"workloads can reach an external Ceph cluster through their servers: block its addresses with a firewall rule"}
 	case d.GetReplicas() == 1:
 		return []string{"the store keeps one replica, so the failure of any disk loses data"}
 	case len(d.GetMonitors()) < 3:

@@ -72,7 +72,7 @@ func (s Stores) testConnection(ctx context.Context, name string, c *argonv1.Ceph
 	return fsid, nil
 }
 
-// reconnect replaces the monitors or the credentials of an external store.
+// reconnect replaces a store's monitors or credentials.
 func (s Stores) reconnect(ctx context.Context, old *argonv1.Store, req *argonv1.SetStoreRequest) (*argonv1.SetStoreResponse, error) {
 	c := proto.CloneOf(old.GetCeph())
 	c.Monitors, c.User = cmp.Or(req.GetMonitors(), c.GetMonitors()), cmp.Or(req.GetUser(), c.GetUser())

@@ -121,7 +121,7 @@ func (s Stores) change(ctx context.Context, name string, edit func(*catalog.Stat
 	return view(st, cmp.Or(st.Stores.Get(next.GetMeta().GetId()), next)), nil
 }
 
-// SetStore changes the number of replicas of a deployed store, or the connection to an external one.
+// SetStore changes a store's key, the replicas of a deployed store, or the monitors of an external one.
 func (s Stores) SetStore(ctx context.Context, req *argonv1.SetStoreRequest) (*argonv1.SetStoreResponse, error) {
 	current, err := s.GetStore(ctx, &argonv1.GetStoreRequest{Name: req.GetName()})
 	if err != nil {
@@ -129,11 +129,13 @@ func (s Stores) SetStore(ctx context.Context, req *argonv1.SetStoreRequest) (*ar
 	}
 	old := current.GetStore().GetStore()
 	switch deployed := old.GetDeployment() != nil; {
-	case deployed && req.GetMonitors()+req.GetUser()+req.GetKey() != "":
-		return nil, ops.Invalidf("%s is deployed by Argon, which manages its monitors and its key", subject(req.GetName()))
+	case deployed && req.GetMonitors() != "":
+		return nil, ops.Invalidf("%s is deployed by Argon, which manages its monitors", subject(req.GetName()))
 	case !deployed && req.GetReplicas() != 0:
 		return nil, externalReplicasError(req.GetName())
-	case !deployed:
+	case req.GetUser()+req.GetKey() != "" && req.GetReplicas() != 0:
+		return nil, ops.Invalidf("%s: change the key and the number of replicas in separate requests", subject(req.GetName()))
+	case !deployed || req.GetUser()+req.GetKey() != "":
 		return s.reconnect(ctx, old, req)
 	}
 	v, err := s.change(ctx, req.GetName(), func(st *catalog.State, _ *catalog.Txn, next *argonv1.Store) error {
@@ -146,7 +148,7 @@ func (s Stores) SetStore(ctx context.Context, req *argonv1.SetStoreRequest) (*ar
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.SetStoreResponse{Store: v, Warnings: redundancyWarnings(v.GetStore())}, nil
+	return &argonv1.SetStoreResponse{Store: v, Warnings: storeWarnings(v.GetStore())}, nil
 }
 
 func changedError(name string) error {

@@ -92,6 +92,15 @@ mon_warn_on_pool_no_redundancy = false
 mon_data_avail_warn = 5
 mon_data_avail_crit = 1
 
+# All traffic with OSDs, managers and metadata servers is encrypted. The legacy protocol cannot be.
+ms_cluster_mode = secure
+ms_service_mode = secure
+ms_client_mode = secure
+ms_bind_msgr1 = false
+
+# An evicted CephFS client stays blocklisted for ten years, like a fenced RBD client.
+mon_osd_blocklist_default_expire = 315360000
+
 # The manager creates its own pool with this size. Argon then sets the size of every pool.
 osd_pool_default_size = 1
 
