@@ -187,7 +187,9 @@ func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
 	name := s.GetMeta().GetName()
 	var volumes, shares, down []string
 	for _, v := range ops.SortByName(st.VolumesIn(name)) {
-		if !force || !v.GetRemoving() {
+		// A volume that has moved away stays listed until its old image has been deleted.
+		needed := !v.GetRemoving() && (v.GetStoreName() == name || v.GetMove().GetStore() == name)
+		if !force || needed {
 			volumes = append(volumes, v.GetMeta().GetName())
 		}
 	}
