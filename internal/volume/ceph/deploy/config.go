@@ -63,7 +63,7 @@ func NewKey() string {
 }
 
 // config returns the ceph.conf of the node's daemons.
-func (n Node) config() []byte {
+func (n Node) config(modulePath string) []byte {
 	ipv6 := strings.Contains(n.Address, ":")
 	return fmt.Appendf(nil, `# Argon overwrites this file. Set other options with "ceph config set".
 [global]
@@ -78,8 +78,9 @@ ms_bind_port_max = %d
 run_dir = %s
 crash_dir = %s/crash
 crush_location = %s
+mgr_module_path = %s
 %s`, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, cephrecord.FirstDaemonPort, cephrecord.LastDaemonPort, n.RunDir, n.Dir,
-		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), fixedOptions)
+		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath, fixedOptions)
 }
 
 const fixedOptions = `admin_socket = $run_dir/$name.asok

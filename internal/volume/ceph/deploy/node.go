@@ -54,14 +54,21 @@ func (n Node) path(d Daemon, file string) string { return filepath.Join(n.Dir, d
 
 // Configure writes the daemons' configuration. It must be called before a daemon is prepared or run.
 func (n Node) Configure() error {
-	err := errors.Join(os.MkdirAll(n.Dir, 0o700), os.MkdirAll(n.RunDir, 0o700))
-	if old, _ := os.ReadFile(n.conf()); err == nil && !bytes.Equal(old, n.config()) {
-		err = renameio.WriteFile(n.conf(), n.config(), 0o600)
+	modules, err := n.modulePath()
+	if err = errors.Join(err, os.MkdirAll(n.Dir, 0o700), os.MkdirAll(n.RunDir, 0o700)); err == nil {
+		err = writeIfChanged(n.conf(), n.config(modules))
 	}
 	if err != nil {
 		return fmt.Errorf("write Ceph configuration: %w", err)
 	}
 	return nil
+}
+
+func writeIfChanged(path string, content []byte) error {
+	if old, _ := os.ReadFile(path); bytes.Equal(old, content) {
+		return nil
+	}
+	return renameio.WriteFile(path, content, 0o600)
 }
 
 // Daemons returns the daemons that have been prepared on the node.
