@@ -30,7 +30,8 @@ TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzi
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
 	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
 	tpm2=tpm2-tools efibootmgr=efibootmgr ganesha.nfsd=nfs-ganesha-vfs
-CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph-mds=ceph-mds ceph=ceph-common rbd=ceph-common
+CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph-mds=ceph-mds ceph=ceph-common rbd=ceph-common \
+	/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so=qemu-block-extra
 
 # The compiler and the linters use less CPU time with a larger heap. Tests keep Go's defaults.
 build within build-race lint proto-check generate: export GOGC := 400

@@ -32,6 +32,9 @@ type fixture struct {
 }
 
 func TestRBD(t *testing.T) {
+	if !Available() {
+		t.Skip("needs the packages ceph-common and qemu-block-extra")
+	}
 	f := &fixture{ceph: cephtest.Start(t), images: t.TempDir()}
 	t.Run("clones and snapshots", f.clonesAndSnapshots)
 	t.Run("fencing", func(t *testing.T) { f.fencing(t, false) })
