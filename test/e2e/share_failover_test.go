@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -85,7 +87,13 @@ func (f *shareFailover) startGuest(name string) {
 func (f *shareFailover) startInstances() {
 	host := harness.DebianHost{Programs: []string{"runc", "e2fsck", "resize2fs"}, Modules: shareHostModules}
 	host.Join(f.c, "debian", "--roles", "compute", "--zone", "debian")
-	f.c.Argon(f.s, "app", "run", "writer", harness.StaticBinary(f.t, "ledger", "./test/guest/ledger"), "--zone", "debian",
+	f.c.Eventually("server debian can run apps with shares", func() bool {
+		status, _ := f.c.Status(f.s)
+		return slices.ContainsFunc(status.GetServers(), func(v *argonv1.ServerView) bool {
+			return v.GetAlive() && v.GetServer().GetMeta().GetName() == "debian" && record.HasCapability(v.GetServer(), record.CapNFSClient)
+		})
+	})
+	f.c.Argon(f.s, "app", "run", "writer", harness.StaticBinary(f.t, "ledger", "./test/guest/ledger"), "--zone", "debian", "--no-wait",
 		"--instances", strconv.Itoa(*shareInstances), "--share", "home:/mnt/home", "--", "/mnt/home")
 	logs, out := f.s.Command(f.t.Context(), "app", "logs", "writer", "--follow", "--lines", "0"), &harness.Buffer{}
 	logs.Stdout = out
