@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -26,10 +27,11 @@ const (
 	demoInstanceMemory        = 32 << 20
 )
 
-// allServersHave reports whether every server has a capability.
-func (d *demo) allServersHave(ctx context.Context, c argonv1.Capability) (bool, error) {
+// allServersHave reports whether every server has all the given capabilities.
+func (d *demo) allServersHave(ctx context.Context, needed ...argonv1.Capability) (bool, error) {
 	for v, err := range client.All(ctx, d.api.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers) {
-		if err != nil || !record.HasCapability(v.GetServer(), c) {
+		missing := func(c argonv1.Capability) bool { return !record.HasCapability(v.GetServer(), c) }
+		if err != nil || slices.ContainsFunc(needed, missing) {
 			return false, err
 		}
 	}

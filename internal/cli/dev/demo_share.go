@@ -31,7 +31,7 @@ var demoWriters = []string{"left", "right"}
 
 // createShare creates the share. The demo later kills the server that serves it.
 func (d *demo) createShare(ctx context.Context) (seen string, err error) {
-	if able, err := d.allServersHave(ctx, record.CapNFSServer); err != nil || !able || !devcluster.HasNetns() {
+	if able, err := d.allServersHave(ctx, record.CapContainers, record.CapNFSServer); err != nil || !able || !devcluster.HasNetns() {
 		return "skipped: requires root, runc, nfs-ganesha-vfs and xfsprogs", err
 	}
 	req := &argonv1.CreateShareRequest{Name: demoShare, Spec: &argonv1.ShareSpec{SizeBytes: demoShareBytes, Replicas: 3}}
