@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -20,6 +22,8 @@ import (
 var (
 	shareFaults    = flag.Int("share-faults", 20, "number of faults in TestShareFailover")
 	shareInstances = flag.Int("share-instances", 2, "number of app instances in TestShareFailover")
+	shareBusyBox   = flag.Bool("share-busybox", false, "use BusyBox guests, which start sooner, in TestShareFailover")
+	shareLease     = flag.Duration("share-lease", 3*time.Second, "lease of the servers in TestShareFailover")
 )
 
 // TestShareFailover has two Debian guests and two app instances append to one file under a lock,
@@ -52,8 +56,12 @@ type shareFailover struct {
 }
 
 func newShareFailover(t *testing.T) *shareFailover {
-	image := harness.ShareClientImage(t)
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	buildImage := harness.ShareClientImage
+	if *shareBusyBox {
+		buildImage = harness.NFSImage
+	}
+	image := buildImage(t)
+	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(*shareLease)}})
 	f := &shareFailover{t: t, c: c, s: c.S(1), running: map[string]*ledgerRun{}}
 	c.Argon(f.s, "server", "set", f.s.Name, "--roles", "vote,store")
 	c.Argon(f.s, "image", "import", "debian", image)

@@ -41,7 +41,7 @@ func TestShareSuites(t *testing.T) {
 			c.Argon(s, "image", "import", "debian", image)
 			c.Argon(s, append([]string{"share", "create", "home", "--size", "1GiB"}, kind.prepare(c)...)...)
 			for _, name := range []string{"a", "b"} {
-				c.Argon(s, "machine", "create", name, "--image", "debian", "--memory", "512MiB", "--share", "home:/mnt/home")
+				c.Argon(s, "machine", "create", name, "--image", "debian", "--memory", "512MiB", "--replicas", "1", "--on", s.Name, "--share", "home:/mnt/home")
 			}
 			for i, suite := range shareSuites {
 				t.Run(suite.name, func(t *testing.T) {
