@@ -46,8 +46,8 @@ func (d *demo) createShare(ctx context.Context) (seen string, err error) {
 	return fmt.Sprintf("share %s is served by %s", demoShare, d.share.GetFileServer().GetServerName()), err
 }
 
-// shareFiles starts the share's clients on servers that will survive.
-func (d *demo) shareFiles(ctx context.Context) (string, error) {
+// createWriters starts the share's clients on servers that will survive.
+func (d *demo) createWriters(ctx context.Context) (string, error) {
 	if d.share == nil {
 		return "skipped: there is no share", nil
 	}
@@ -58,9 +58,15 @@ func (d *demo) shareFiles(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
+	return fmt.Sprintf("machine %s runs on %s, and machine %s on %s", demoWriters[0], others[0].Name, demoWriters[1], others[1].Name), nil
+}
+
+func (d *demo) shareFiles(ctx context.Context) (string, error) {
+	if d.share == nil {
+		return "skipped: there is no share", nil
+	}
 	records, _, err := d.ledger.await(ctx, demoWriters, demoRecords)
-	return fmt.Sprintf("machine %s on %s and machine %s on %s have fsynced %d records",
-		demoWriters[0], others[0].Name, demoWriters[1], others[1].Name, records), err
+	return fmt.Sprintf("they have fsynced %d records", records), err
 }
 
 // startWriter creates a machine that mounts the share and runs the ledger program on it.
