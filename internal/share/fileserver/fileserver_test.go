@@ -91,7 +91,7 @@ func FuzzParseRecord(f *testing.F) {
 func TestGaneshaConfig(t *testing.T) {
 	e := exportOn("a", "b")
 	e.RootSquash, e.Clients = true, append(e.Clients, share.Client{Prefix: netip.MustParsePrefix("0.0.0.0/0")})
-	rest := ganeshaConfig(e)
+	rest := ganeshaConfig(e, volumeBackend())
 	for _, want := range []string{ // Ganesha uses the first matching block, so the order matters
 		"Access_Type = None;", "Squash = Root_Squash;",
 		"Clients = 10.0.0.5; Protocols = 4; Access_Type = RW;",
@@ -100,7 +100,7 @@ func TestGaneshaConfig(t *testing.T) {
 	} {
 		var found bool
 		if _, rest, found = strings.Cut(rest, want); !found {
-			t.Fatalf("%q is missing or out of order in:\n%s", want, ganeshaConfig(e))
+			t.Fatalf("%q is missing or out of order in:\n%s", want, ganeshaConfig(e, volumeBackend()))
 		}
 	}
 }
