@@ -114,4 +114,3 @@ func Ports() []uint16 {
 	}
 	return ports
 }
-
