@@ -31,6 +31,7 @@ CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fak
 	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
 	tpm2=tpm2-tools efibootmgr=efibootmgr ganesha.nfsd=nfs-ganesha-vfs
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph-mds=ceph-mds ceph=ceph-common rbd=ceph-common \
+	ceph-fuse=ceph-fuse /usr/lib/x86_64-linux-gnu/ganesha/libfsalceph.so=nfs-ganesha-ceph /usr/share/doc/busybox-static=busybox-static \
 	/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so=qemu-block-extra
 
 # The compiler and the linters use less CPU time with a larger heap. Tests keep Go's defaults.
