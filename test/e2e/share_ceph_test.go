@@ -90,6 +90,7 @@ func TestCephShare(t *testing.T) {
 		run  func(cephShare)
 	}{
 		{"ownership", cephShare.checkOwnership},
+		{"coherence", cephShare.checkCoherence},
 		{"machine", cephShare.checkMachine},
 		{"server mount", cephShare.checkServerMount},
 		{"independence", cephShare.checkIndependence},
@@ -107,6 +108,14 @@ func (c cephShare) checkOwnership() {
 	c.in("web", "test $(stat -c %u /data/mine) = 1000; ! mkdir /data/.snap/forged")
 	c.argon("app rm user --force --yes")
 	c.refuses("share set home --read-only", "mount it directly")
+}
+
+// checkCoherence overwrites data that another client has read and keeps open, without changing its size.
+func (c cephShare) checkCoherence() {
+	c.argon("app run twice --image web --stop-timeout 1s --share home:/a --share home:/b,ro -- sleep 9999")
+	c.in("twice", `echo 0 >/a/n; exec 3<>/a/n 4</b/n
+		for i in 1 2 3 4; do echo $i | dd of=/a/n conv=notrunc,fsync; grep $i /b/n; done`)
+	c.argon("app rm twice --force --yes")
 }
 
 func (c cephShare) checkMachine() {

@@ -103,7 +103,10 @@ func mountInKernel(m share.Mount, dir string) error {
 }
 
 // fuseConf makes the kernel check permissions, because only the kernel knows a process's capabilities.
-const fuseConf = `fuse_default_permissions = true
+// It also bypasses the kernel's page cache, in which ceph-fuse 16 leaves stale data after another
+// client has overwritten it. The cache inside ceph-fuse is coherent, and stays in use.
+const fuseConf = `fuse_disable_pagecache = true
+fuse_default_permissions = true
 fuse_set_user_groups = false
 client_permissions = false
 client_die_on_failed_dentry_invalidate = false
