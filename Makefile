@@ -124,7 +124,7 @@ test-long: needs-ci build $(GUEST) test-race ## Run race, soak, installer and ne
 	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
 	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
 	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)
-	$(E2E) -timeout 120m -tier long | $(REPORT)
+	$(E2E) -timeout 240m -tier long | $(REPORT)
 
 .PHONY: test-lag
 test-lag: needs-ci build $(GUEST) ## Run the tests with delayed catalog views on every server to expose races

@@ -457,7 +457,7 @@ func TestMachineCreateWaits(t *testing.T) {
 			if !strings.HasPrefix(r.err, "warning: only one server: one replica\n") {
 				t.Errorf("the server's warning is not shown: %q", r.err)
 			}
-			if q := f.created; q.GetSpec().GetMemoryBytes() != 1<<30 || q.GetDiskBytes() != 10<<30 || q.GetReplicas() != 2 || q.GetSpec().GetPorts()[0].GetGuestPort() != 80 {
+			if q := f.created; q.GetSpec().GetMemoryBytes() != 1<<30 || q.GetDiskBytes() != 10<<30 || q.GetReplicas() != 0 || q.GetSpec().GetPorts()[0].GetGuestPort() != 80 {
 				t.Errorf("unexpected request %v", q)
 			}
 		})

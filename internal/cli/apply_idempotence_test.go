@@ -114,6 +114,11 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"ShareSpec.size_bytes":                {`640MiB`},
 	"SecretRef.name":                      {`cert`},
 	"SecretRef.path":                      {`/etc//key`},
+	"ShareSpec.store":                     {`mirror`},
+	"Storage.store":                       {`mirror`},
+	// Only the share service sets these fields, so no document has a valid value.
+	"ServerMount.path":      nil,
+	"ServerMount.server_id": nil,
 }
 
 // samplesFor returns non-zero values of a field, in YAML.

@@ -28,6 +28,7 @@ var commandsAllowed = map[string]string{
 	"image/vmimport/incus.go":          "runs in the CLI's process",
 	"image/vmimport/ovf.go":            "runs in the CLI's process",
 	"network/hostnic/hostnic.go":       "owner mark of a link",
+	"share/hostmount/fstab.go":         "runs in the CLI's process",
 	"network/layout/encrypted.go":      "owner mark of a link",
 }
 

@@ -34,7 +34,7 @@ var longTier = []string{
 	// Installers and whole operating systems.
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
 	// Ceph's daemons need the whole host.
-	"TestCephVolumes", "TestCephServerLoss",
+	"TestCephVolumes", "TestStore", "TestCephServerLoss",
 	// Shares with Debian guests as clients.
 	"TestFullShare", "TestShareSuites",
 	// Shares in Ceph.

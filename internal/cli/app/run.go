@@ -48,9 +48,10 @@ the app's name resolves to all instances, and NAME-1 to the first.
 
 Specify a volume as NAME:PATH[:ro|:rw]. It is created if needed. Options follow
 after commas: size=SIZE (default 10GiB), replicas=N (default 2), local to keep
-the volume on one server, class=CLASS and only-on=KEY=VALUE to restrict its
-disks and servers, xfs instead of ext4, and ro for read-only. With {instance} in
-the name, such as data-{instance}:/data, each instance has its own volume.
+the volume on one server, store=NAME to keep it in a Ceph store, class=CLASS and
+only-on=KEY=VALUE to restrict its disks and servers, xfs instead of ext4, and ro
+for read-only. With {instance} in the name, such as data-{instance}:/data, each
+instance has its own volume.
 {instance} is replaced by the instance number, also in arguments and in the
 values of --env.`,
 		Example: `  argon app run web --image nginx:1.27 --instances 3 --publish 80:80

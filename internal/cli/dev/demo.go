@@ -31,9 +31,9 @@ func NewDemoCommand(sess *session.Session) *cobra.Command {
 	var keep bool
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Demonstrate that machines, apps and shares survive a server failure",
-		Long: `Starts servers on this host and runs a machine. As root, it also runs apps, and a
-share that two more machines write to. It then kills a server without warning
+		Short: "Show that machines, apps and shares survive a server failure",
+		Long: `Starts servers on this host and runs a machine. As root, it also runs apps, and
+a share that two more machines write to. It then kills a server without warning
 and verifies that its workloads restart elsewhere with every acknowledged write.
 The exit code is 0 only if all checks pass.
 ` + "`make demo`" + ` builds the required files.`,

@@ -23,9 +23,10 @@ func moveCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move NAME --store STORE",
 		Short: "Move a volume to another store, even while it is in use",
-		Long: `Copies a volume to another store, switches to the copy, and deletes the original.
-The volume can stay in use, but must have no snapshots. The move continues in the
-background if this command is interrupted, and starts again after a failover.
+		Long: `Copies a volume to another store, switches to the copy, and deletes the
+original. The volume can stay in use, but must have no snapshots. The move
+continues in the background if this command is interrupted, and starts again
+after a failover.
 
 To cancel a move, move the volume to the store that it is still in.`,
 		Example:           "  argon volume move db --store big\n  argon volume move db --store mirror --replicas 3",

@@ -157,6 +157,9 @@ func volumeHealth(v *argonv1.VolumeView) output.Cell {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE:
 		c.Color = output.Red
 	}
+	if move := v.GetVolume().GetMove(); move != nil {
+		c.Text += " (moving to " + move.GetStore() + ")"
+	}
 	for _, r := range v.GetStatus().GetResyncs() {
 		if r.GetTotalBytes() > 0 {
 			c.Text += fmt.Sprintf(" (resync %d%%)", r.GetDoneBytes()*100/r.GetTotalBytes())

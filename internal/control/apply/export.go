@@ -15,7 +15,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -117,8 +116,8 @@ func (p *State) exportVolume(request proto.Message) {
 	out := request.(*argonv1.CreateVolumeRequest)
 	v := p.volumes[out.GetName()]
 	out.Image = p.imageName(v)
-	if record.External(v) {
-		out.Store = argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED // The store's name implies it.
+	if !driver.Of(v).Local {
+		out.Store = argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED // The store's name or the replica count implies it.
 	}
 	if driver.Of(v).Local {
 		out.On = p.names[resource(catalog.KindServer, driver.Home(v))]

@@ -167,8 +167,7 @@ func (p *State) alignVolume(have, want *argonv1.CreateVolumeRequest) {
 	}
 	have.Storage = cmp.Or(have.GetStorage(), &argonv1.Storage{})
 	have.Storage.Store = cmp.Or(v.GetMove().GetStore(), driver.StoreName(v))
-	var recordName string
-	if have.Store, recordName = driver.Engine(store); recordName != "" {
+	if _, recordName := driver.Engine(store); recordName != "" {
 		have.Replicas = 0
 	}
 }

@@ -51,6 +51,8 @@ func claimStore(st *catalog.State, txn *catalog.Txn, volume, name string, replic
 		return ops.Invalidf("volume %s: a replica count, a disk class and server labels apply only to the mirror; Ceph places the data of store %s", volume, name)
 	case store.GetRemoving():
 		return ops.Errorf(ops.ReasonBeingRemoved, "volume %s: %s is being removed", volume, is)
+	case store.GetDeployment() != nil && !store.GetDeployment().GetCreated():
+		return ops.Errorf(ops.ReasonBusy, "volume %s: %s is still being deployed: try again", volume, is)
 	case status.GetFull():
 		return ops.Errorf(ops.ReasonNoCapacity, "volume %s: %s", volume, record.StoreFull(name))
 	case status.GetHealth() == argonv1.StoreHealth_STORE_HEALTH_UNAVAILABLE:
