@@ -4,9 +4,12 @@ import (
 	_ "embed"
 	"os"
 	"os/exec"
+	"slices"
 	"testing"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -42,4 +45,18 @@ func TestAppSharesOnDebian(t *testing.T) {
 		Timeout: 15 * time.Minute, RealTime: true,
 	}
 	t.Log(host.Run(t, appSharesScript))
+}
+
+// joinShareHost adds an emulated server with Debian's kernel to a cluster, and waits until the server
+// can run apps with shares. The server and its zone are named "debian".
+func joinShareHost(c *harness.Cluster, host harness.DebianHost, roles string) {
+	host.Programs = append(host.Programs, "runc", "e2fsck", "resize2fs")
+	host.Modules = slices.Concat(shareHostModules, host.Modules)
+	host.Join(c, "debian", "--roles", roles, "--zone", "debian")
+	c.Eventually("server debian can run apps with shares", func() bool {
+		status, _ := c.Status(c.S(1))
+		return slices.ContainsFunc(status.GetServers(), func(v *argonv1.ServerView) bool {
+			return v.GetAlive() && v.GetServer().GetMeta().GetName() == "debian" && record.HasCapability(v.GetServer(), record.CapNFSClient)
+		})
+	})
 }

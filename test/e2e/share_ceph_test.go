@@ -6,10 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
@@ -27,8 +25,8 @@ func startCephShare(t *testing.T, servers int) cephShare {
 	}
 	c := cephShare{harness.Up(t, devcluster.Options{Servers: servers, Netns: true})}
 	c.argon("cluster set --balance off")
-	createCephStore(t, c.Cluster, "big", c.S(1))
-	if servers > 1 { // Faults then affect neither Ceph nor the consoles.
+	createCephStore(t, c.Cluster, "big", c.Servers()...)
+	if servers > 1 { // Faults then do not affect the consoles.
 		c.argon("server set s1 --roles vote,store")
 	}
 	t.Cleanup(func() {
@@ -45,6 +43,17 @@ func startCephShare(t *testing.T, servers int) cephShare {
 func (c cephShare) argon(line string, args ...string) string {
 	c.T.Helper()
 	return c.Argon(c.S(1), append(strings.Fields(line), args...)...)
+}
+
+// ceph runs the ceph program with the words of line.
+func (c cephShare) ceph(line string) string {
+	c.T.Helper()
+	var out []byte
+	must(c.T, c.AtClients(func() (err error) {
+		out, err = cephClient(c.S(1)).Run(c.T.Context(), "ceph", strings.Fields(line)...)
+		return err
+	}))
+	return string(out)
 }
 
 func (c cephShare) refuses(line, reason string) {
@@ -182,44 +191,6 @@ func (c cephShare) checkRemoval() {
 	c.argon("share rm home --yes")
 	if volumes := c.argon("volume ls"); strings.Contains(volumes, "nfs-") {
 		c.T.Errorf("a removed share left its volume:\n%s", volumes)
-	}
-}
-
-// TestCephShareFailover kills a server that runs both the file server and an instance with a lock.
-// Another instance must get the lock, and a machine must keep its open file.
-func TestCephShareFailover(t *testing.T) {
-	c := startCephShare(t, 3)
-	s := c.S(1)
-	victim := c.ByName(c.Running(s, "home"))
-	survivor := c.Other(s.Name, victim.Name)
-	c.argon("server set " + victim.Name + " --label fate=lost")
-	c.argon("server set " + survivor.Name + " --label fate=spared")
-	c.argon("app run holder "+shellImage(t)+" --on-label fate=lost --share home:/data -- sh -c",
-		"exec 3>/data/lock; flock 3; echo synced | dd of=/data/file conv=fsync; touch /locked; exec sleep 9999")
-	c.eventuallyIn("holder", "test -e /locked")
-	c.argon("app run waiter --image holder --on-label fate=spared --share home:/data -- sleep 9999")
-	c.in("waiter", "! flock -n /data/lock true")
-	c.argon("image import nfs", harness.NFSImage(t))
-	c.argon("machine create dev --image nfs --memory 160MiB --replicas 3 --share home:/mnt/home")
-	if c.Running(s, "dev") != survivor.Name {
-		c.Migrate(s, "dev", survivor)
-	}
-	dev := newShareClient(c.Cluster, s, "dev")
-	dev.mount(shareView(c.Cluster, s, "home"))
-	dev.must("exec 3>/mnt/home/open && echo before >&3 && sync")
-
-	must(t, victim.Kill(t.Context()))
-	lost := time.Now()
-	c.eventuallyIn("waiter", "flock -n /data/lock grep synced /data/file")
-	t.Logf("the lock was free after %v", time.Since(lost))
-	dev.must("echo after >&3 && sync")
-	t.Logf("the machine wrote again after %v", time.Since(lost))
-	c.in("waiter", `test "$(echo $(cat /data/open))" = "before after"`)
-	if !slices.ContainsFunc(c.Servers(), func(s *devcluster.Server) bool {
-		log, _ := os.ReadFile(s.LogPath())
-		return strings.Contains(string(log), "evicting a CephFS client")
-	}) {
-		t.Error("no server evicted the lost clients")
 	}
 }
 

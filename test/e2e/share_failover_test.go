@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -93,14 +92,7 @@ func (f *shareFailover) startGuest(name string) {
 // startInstances runs the ledger program as an app. Containers use their host's NFS client, which
 // the local kernel may lack, so the instances run on a fourth server that has Debian's kernel.
 func (f *shareFailover) startInstances() {
-	host := harness.DebianHost{Programs: []string{"runc", "e2fsck", "resize2fs"}, Modules: shareHostModules}
-	host.Join(f.c, "debian", "--roles", "compute", "--zone", "debian")
-	f.c.Eventually("server debian can run apps with shares", func() bool {
-		status, _ := f.c.Status(f.s)
-		return slices.ContainsFunc(status.GetServers(), func(v *argonv1.ServerView) bool {
-			return v.GetAlive() && v.GetServer().GetMeta().GetName() == "debian" && record.HasCapability(v.GetServer(), record.CapNFSClient)
-		})
-	})
+	joinShareHost(f.c, harness.DebianHost{}, "compute")
 	f.c.Argon(f.s, "app", "run", "writer", harness.StaticBinary(f.t, "ledger", "./test/guest/ledger"), "--zone", "debian", "--no-wait",
 		"--instances", strconv.Itoa(*shareInstances), "--share", "home:/mnt/home", "--", "/mnt/home")
 	logs, out := f.s.Command(f.t.Context(), "app", "logs", "writer", "--follow", "--lines", "0"), &harness.Buffer{}
@@ -182,7 +174,7 @@ func (f *shareFailover) measure(disrupt func()) map[string]time.Duration {
 }
 
 // injectShareFault makes a server fail, and returns the function that repairs it.
-func injectShareFault(t *testing.T, s *devcluster.Server, fault string) (repair func() error) {
+func injectShareFault(t testing.TB, s *devcluster.Server, fault string) (repair func() error) {
 	switch fault {
 	case "kill":
 		must(t, s.Kill(t.Context()))

@@ -53,8 +53,8 @@ func (c *storeTest) fails(line, want string) {
 
 func (c *storeTest) store() *argonv1.Store { return getStore(c.t, c.Cluster, c.via, "big") }
 
-// admin returns the Ceph client of a server.
-func (c *storeTest) admin(s *devcluster.Server) *cephcli.Client {
+// cephClient returns a server's client for the store "big".
+func cephClient(s *devcluster.Server) *cephcli.Client {
 	return &cephcli.Client{Conf: filepath.Join(filepath.Dir(client.SocketPath(s.Dir)), "ceph-clients", "big.conf"), User: deploy.User}
 }
 
@@ -64,7 +64,7 @@ func (c *storeTest) ceph(s *devcluster.Server, line string) string {
 	ctx, cancel := context.WithTimeout(c.t.Context(), harness.Timeout)
 	defer cancel()
 	for args := strings.Fields(line); ; {
-		out, err := c.admin(s).Run(ctx, args[0], args[1:]...)
+		out, err := cephClient(s).Run(ctx, args[0], args[1:]...)
 		if err == nil {
 			return string(out)
 		}
@@ -104,6 +104,9 @@ func TestStore(t *testing.T) {
 	c.succeeds("cluster set --default-store big", "big")
 	c.fails("store rm big --yes", "default store")
 	c.succeeds("cluster set --default-store mirror", "mirror")
+	t.Run("conformance", func(t *testing.T) {
+		t.Logf("%s", run(t, "go", "test", "-v", "-vet=off", "-count=1", "../../internal/volume/ceph/rbd", "-run=TestRBD/conformance", "-store-conf", cephClient(s).Conf))
+	})
 	c.ceph(s, "rados -p rbd put object "+c.file("content"))
 
 	before := c.daemons(s)
@@ -132,7 +135,7 @@ func TestStore(t *testing.T) {
 func testExternalStore(t *testing.T, owner *storeTest) {
 	c := newStoreTest(t, devcluster.Options{Servers: 1})
 	keyring := func(user string, caps ...string) string {
-		out, err := owner.admin(owner.via).Run(t.Context(), "ceph", append([]string{"auth", "get-or-create", "client." + user}, caps...)...)
+		out, err := cephClient(owner.via).Run(t.Context(), "ceph", append([]string{"auth", "get-or-create", "client." + user}, caps...)...)
 		must(t, err)
 		return " --keyring " + c.file(string(out))
 	}
@@ -188,7 +191,7 @@ func TestStoreFailover(t *testing.T) {
 // verifies the previous content of the whole image and overwrites it.
 func (c *storeTest) openImage() func() {
 	c.ceph(c.via, "rbd create image --size 256K --object-size 4K")
-	cmd := exec.CommandContext(c.t.Context(), "qemu-io", "--format=raw", "--nocache", "rbd:rbd/image:id=argon:conf="+c.admin(c.via).Conf)
+	cmd := exec.CommandContext(c.t.Context(), "qemu-io", "--format=raw", "--nocache", "rbd:rbd/image:id=argon:conf="+cephClient(c.via).Conf)
 	in, err := cmd.StdinPipe()
 	must(c.t, err)
 	out := &harness.Buffer{}

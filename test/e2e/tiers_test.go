@@ -38,7 +38,7 @@ var longTier = []string{
 	// Shares with Debian guests as clients.
 	"TestFullShare", "TestShareSuites",
 	// Shares in Ceph.
-	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites",
+	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
 	// Several power cycles of a whole cluster.
 	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults",
 	// These tests run inside an emulated machine that acts as the server.

@@ -5,8 +5,8 @@
 #   host.sh OUTPUT KERNEL SCRIPT [PROGRAM | file:PATH | module:NAME]...
 #
 # KERNEL is a directory created by kernel.sh. Programs are copied to /bin, and their
-# shared libraries keep the same paths as on this host. So do files. Modules are loaded
-# before the script runs.
+# shared libraries keep the same paths as on this host. So do files and directories.
+# Modules are loaded before the script runs.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -28,7 +28,7 @@ for item in busybox "$@"; do
 		;;
 	file:*)
 		path=${item#file:}
-		cp -L --parents "$path" "$root"
+		cp -LRp --parents "$path" "$root"
 		;;
 	*)
 		path=$(command -v "$item")

@@ -33,8 +33,8 @@ func OnDebian(t testing.TB, script string, programs ...string) string {
 type DebianHost struct {
 	// Programs lists the names or paths of local executables to make available in the script's PATH.
 	Programs []string
-	// Files lists the absolute paths of local files to copy to the same paths, with the shared
-	// libraries that they need.
+	// Files lists the absolute paths of local files and directories to copy to the same paths. The
+	// shared libraries that a listed file needs are copied too.
 	Files []string
 	// Modules lists additional kernel modules to load.
 	Modules []string

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"log/slog"
 	"math/rand/v2"
 	"os"
@@ -17,12 +18,15 @@ import (
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
+	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/storetest"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
 const mib = 1 << 20
+
+var storeConf = flag.String("store-conf", "", "run TestRBD in the empty deployed store that this client configuration `file` refers to")
 
 // fixture is a real Ceph cluster. The subtests share it, because it takes long to start.
 type fixture struct {
@@ -35,7 +39,10 @@ func TestRBD(t *testing.T) {
 	if !Available() {
 		t.Skip("needs the packages ceph-common and qemu-block-extra")
 	}
-	f := &fixture{ceph: cephtest.Start(t), images: t.TempDir()}
+	f := &fixture{ceph: &cephcli.Client{Conf: *storeConf, User: deploy.User, Pool: deploy.Pool}, images: t.TempDir()}
+	if *storeConf == "" {
+		f.ceph = cephtest.Start(t)
+	}
 	t.Run("clones and snapshots", f.clonesAndSnapshots)
 	t.Run("fencing", func(t *testing.T) { f.fencing(t, false) })
 	t.Run("fencing after a catalog restore", func(t *testing.T) { f.fencing(t, true) })
