@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -49,4 +50,20 @@ func CheckMoveAttempt(v *argonv1.Volume, attempt uint64) error {
 		return ErrMoveChanged
 	}
 	return nil
+}
+
+// Catalog stores the volume records.
+type Catalog interface {
+	// UpdateVolume applies change to the record with compare-and-swap, retrying on conflict, and
+	// returns the record as written. An error from change is returned unwrapped. Nothing is written
+	// before change has been called.
+	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
+}
+
+// View is a local cache of the volume records. It may be stale.
+type View interface {
+	// Volume returns a volume's record, or nil if it is unknown.
+	Volume(id string) *argonv1.Volume
+	// VolumeChanged returns a channel that is closed no later than the volume's next change.
+	VolumeChanged(id string) <-chan struct{}
 }

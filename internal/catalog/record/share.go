@@ -26,3 +26,7 @@ func AppNoun(g *argonv1.App) string {
 	}
 	return "app"
 }
+
+// AcceptsMounts reports whether a server may mount shares. Unlike a workload, a server's own mount does
+// not need the compute role.
+func AcceptsMounts(s *argonv1.Server) bool { return s != nil && !s.GetWitness() && s.GetDrain() == nil }

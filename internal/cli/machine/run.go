@@ -35,9 +35,9 @@ live-migrated, and supports snapshots.
 
 A volume is given as NAME:PATH and is created if it does not exist. These
 comma-separated options may follow: size=SIZE (default 10GiB), replicas=N
-(default 2), local for a volume that stays on its server, class=CLASS and
-only-on=KEY=VALUE to select its disks and servers, xfs instead of ext4, and ro
-for read-only.
+(default 2), local for a volume that stays on its server, store=NAME to keep it
+in a Ceph store, class=CLASS and only-on=KEY=VALUE to select its disks and
+servers, xfs instead of ext4, and ro for read-only.
 
 The process's output goes to the machine's console. Stopping the machine asks
 the process to exit, and the machine powers off when it exits. The disk starts

@@ -40,6 +40,8 @@ var columns = []column{
 	}},
 }
 
+var usersColumn = text("used by", func(v *argonv1.ShareView) string { return strings.Join(v.GetUsers(), ", ") })
+
 var snapshotsColumn = text("snapshots", func(v *argonv1.ShareView) string { return strings.Join(v.GetSnapshots(), ", ") })
 
 // details are the additional fields of "argon share show".
@@ -57,7 +59,7 @@ var details = []column{
 	text("memory", func(v *argonv1.ShareView) string { return output.Bytes(v.GetSpec().GetMemoryBytes()) }),
 	text("root squash", func(v *argonv1.ShareView) string { return strconv.FormatBool(v.GetSpec().GetExport().GetRootSquash()) }),
 	text("read-only", func(v *argonv1.ShareView) string { return strconv.FormatBool(v.GetSpec().GetExport().GetReadOnly()) }),
-	text("used by", func(v *argonv1.ShareView) string { return strings.Join(v.GetUsers(), ", ") }),
+	usersColumn,
 	text("allowed", func(v *argonv1.ShareView) string {
 		var all []string
 		for _, g := range v.GetSpec().GetExport().GetAllow() {

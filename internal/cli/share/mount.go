@@ -59,7 +59,7 @@ server is drained. The server's workloads do not gain access.`,
 				return fmt.Errorf("share %s is mounted, but not listed in fstab: %w", req.GetName(), err)
 			}
 		}
-		return printShare(ctx, sess, c, req.GetName(), *f)
+		return printShare(ctx, sess, c, req.GetName(), *f, usersColumn)
 	})
 	return cmd
 }
@@ -113,7 +113,7 @@ its entry from /etc/fstab. With --on, neither open files nor fstab are checked.`
 		if _, err := session.CallWithProgress(ctx, sess, "unmounting share "+req.GetName(), c.Shares.UnmountShare, req); err != nil {
 			return err
 		}
-		return printShare(ctx, sess, c, req.GetName(), *f)
+		return printShare(ctx, sess, c, req.GetName(), *f, usersColumn)
 	})
 	return cmd
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -114,12 +115,13 @@ func awaitAndPrint(ctx context.Context, sess *session.Session, c *client.Client,
 	return printShare(ctx, sess, c, name, f)
 }
 
-func printShare(ctx context.Context, sess *session.Session, c *client.Client, name string, f output.Format) error {
+// printShare prints a share with the usual columns and the extra ones.
+func printShare(ctx context.Context, sess *session.Session, c *client.Client, name string, f output.Format, extra ...column) error {
 	v, err := get(ctx, c, name)
 	if err != nil {
 		return err
 	}
-	return output.PrintOne(sess.Out, f, v, columns)
+	return output.PrintOne(sess.Out, f, v, slices.Concat(columns, extra))
 }
 
 func listCommand(sess *session.Session) *cobra.Command {

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestUpdateMovesInstancesToMatchingServers(t *testing.T) {
@@ -51,4 +53,20 @@ func TestUpdateMovesInstancesToMatchingServers(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestServerMountNeedsNoComputeRole(t *testing.T) {
+	g := webApp()
+	g.Spec.Instances, g.Spec.Everywhere = 0, true
+	g.Spec.Template.Container = &argonv1.Container{ServerMount: &argonv1.ServerMount{ServerId: "b", Path: "/srv"}}
+	r := newAppCluster(t, g, "a", "b")
+	r.Servers.Get("b").Roles = []argonv1.Role{record.RoleStore}
+	r.advance(10 * time.Second)
+	r.expect("web-1@b")
+	if slices.Contains(r.eventReasons, "machine-not-moved") {
+		t.Error("the controller tried to move the mount")
+	}
+	r.drain("b", &argonv1.Drain{})
+	r.advance(10 * time.Second)
+	r.expect()
 }

@@ -22,11 +22,11 @@ import (
 // it requests a stop followed by a start on another server (Assignment.move). It clears
 // Assignment.move once the machine has arrived.
 
-// drained reports whether machines must leave a server because it is being drained or lacks the
-// compute role.
-func (p *Planner) drained(serverID string) bool {
-	s := p.st.Servers.Get(serverID)
-	return s.GetDrain() != nil || record.LacksRole(s, record.RoleCompute)
+// mustLeave reports whether a machine must leave its server, because the server is being drained or
+// lacks the compute role.
+func (p *Planner) mustLeave(m *argonv1.Machine) bool {
+	s := p.st.Servers.Get(m.GetAssignment().GetServerId())
+	return s.GetDrain() != nil || record.LacksRole(s, record.RoleCompute) && record.ServerMount(m.GetSpec()) == nil
 }
 
 // drainReason describes why machines must leave a server.

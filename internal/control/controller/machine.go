@@ -34,7 +34,7 @@ func (p *Planner) machine(m *argonv1.Machine) {
 			return
 		}
 	}
-	step := workload.Next(asWorkload(m), workload.Server{Lost: on != "" && p.lost(on), Drained: p.drained(on)})
+	step := workload.Next(asWorkload(m), workload.Server{Lost: on != "" && p.lost(on), Drained: p.mustLeave(m)})
 	if p.skipsTakeover(m, step) && p.waitsForPromises(m) {
 		return
 	}

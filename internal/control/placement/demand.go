@@ -24,6 +24,9 @@ type Demand struct {
 	NFSServer, NFSClient bool
 	// CephFSGateway and CephFSClient are the equivalents for a share in a Ceph store.
 	CephFSGateway, CephFSClient bool
+	// ServerMount is true for the instance that holds a mount for the server in the On field. That
+	// server does not need the compute role.
+	ServerMount bool
 	// Trusted restricts placement to servers with the vote role. A bus instance requires this,
 	// because it can read every NATS account.
 	Trusted bool
@@ -153,6 +156,8 @@ type chooser struct {
 	at   int
 	near []nearby
 	not  []int
+	// mountable is true if the workload holds a server's mount, and that server can run it now.
+	mountable bool
 	// spreadGroup is the workload's anti-affinity group, and colocateGroup is its affinity group.
 	spreadGroup, colocateGroup *affinityGroup
 }
@@ -165,8 +170,9 @@ type nearby struct {
 func (l *Ledger) chooser(d *Demand) *chooser {
 	c := &chooser{
 		Demand: d, overcommit: record.CPUOvercommit(l.st.Cluster.GetSettings()),
-		memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes},
-		at:     l.at(d.At),
+		memory:    [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes},
+		at:        l.at(d.At),
+		mountable: d.ServerMount && Alive(l.st, d.On) && record.AcceptsMounts(l.st.Servers.Get(d.On)),
 	}
 	if !d.IgnoreLocality {
 		c.near = l.near(d.Volumes)
@@ -204,7 +210,7 @@ func (t *chooser) fits(c *candidate, must []condition) bool {
 
 // suits reports whether a server is eligible for the workload, regardless of capacity.
 func (t *chooser) suits(c *candidate, must []condition) bool {
-	return c.runs && !slices.Contains(t.not, int(c.place)) && !slices.ContainsFunc(must, func(m condition) bool { return !m.holds(c) })
+	return (c.runs || t.mountable) && !slices.Contains(t.not, int(c.place)) && !slices.ContainsFunc(must, func(m condition) bool { return !m.holds(c) })
 }
 
 // rank scores a server. Fields are compared in order, and the lesser rank is better.
@@ -278,7 +284,7 @@ func (t *chooser) load(c *candidate) float64 {
 func (t *chooser) unplaceableError(all []candidate, must []condition) error {
 	var left []*candidate
 	for i := range all {
-		if c := &all[i]; c.runs && !slices.Contains(t.not, int(c.place)) {
+		if c := &all[i]; t.suits(c, nil) {
 			left = append(left, c)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -23,8 +24,8 @@ func Alive(st *catalog.State, serverID string) bool {
 
 // Allocated returns the resources allocated on a server. CPUs and memory cover every machine that
 // is assigned or migrating to the server, whether or not it is running (the controller unassigns
-// stopped machines). Disk covers the full size of every replica and image copy, because each may
-// grow to that size. Disk overcommit is unlimited.
+// stopped machines). Memory also covers Ceph's daemons. Disk covers the full size of every replica
+// and image copy, because each may grow to that size. Disk overcommit is unlimited.
 func Allocated(st *catalog.State, serverID string) *argonv1.Resources {
 	cpus, memory := allocatedCompute(st, st.Servers.Get(serverID), serverID)
 	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: provisionedDisk(st, serverID)}
@@ -35,7 +36,25 @@ func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cp
 		cpus += m.GetSpec().GetCpus()
 		memory += NeedOf(m).MemoryOn(s)
 	}
-	return cpus, memory
+	return cpus, memory + cephMemory(cephrecord.DeployedStore(st), s)
+}
+
+const (
+	// osdMemory is Ceph's default osd_memory_target.
+	osdMemory = 4 << 30
+	// monitorMemory covers a monitor, and the manager and the metadata server that run beside it.
+	monitorMemory = 2 << 30
+)
+
+// cephMemory returns the memory that is allocated to a store's daemons on a server. It is at most half
+// of the server's memory, so that a small server can still run workloads.
+func cephMemory(store *argonv1.Store, s *argonv1.Server) uint64 {
+	id := s.GetMeta().GetId()
+	memory := uint64(len(cephrecord.OSDsOn(store, id))) * osdMemory
+	if cephrecord.MonitorOn(store, id) != nil {
+		memory += monitorMemory
+	}
+	return min(memory, s.GetCapacity().GetMemoryBytes()/2)
 }
 
 // provisionedDisk returns the disk space provisioned on a server: the full sizes of its replicas

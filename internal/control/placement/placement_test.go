@@ -546,3 +546,22 @@ func TestSuitableServers(t *testing.T) {
 		})
 	}
 }
+
+func TestCephMemoryIsAllocated(t *testing.T) {
+	f, want := newFixture(), map[string]uint64{"none": 0, "monitor": 2 * gib, "both": 6 * gib, "many": 10 * gib}
+	for name := range want {
+		f.server(name, "")
+	}
+	before := f.now().Clone()
+	f.Stores.Put("big", &argonv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}, Deployment: &argonv1.CephDeployment{
+		Monitors: []*argonv1.CephMonitor{{ServerId: "monitor"}, {ServerId: "both"}},
+		Disks:    []*argonv1.CephDisk{{ServerId: "both"}, {ServerId: "many"}, {ServerId: "many"}, {ServerId: "many"}},
+	}})
+	changed := Touched(before, f.now(), catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: catalog.KindStore, ID: "big"}: {}}})
+	for name, memory := range want {
+		_, recomputed := changed[name]
+		if got := Allocated(f.now(), name).GetMemoryBytes(); got != memory || recomputed != (memory > 0) {
+			t.Errorf("server %s: allocated %d bytes, want %d; recomputed: %t", name, got, memory, recomputed)
+		}
+	}
+}

@@ -56,6 +56,14 @@ func (t touched) addRef(st *catalog.State, r catalog.Ref) {
 		for _, c := range st.Images.Get(r.ID).GetCopies() {
 			t[c.GetServerId()] = struct{}{}
 		}
+	case catalog.KindStore:
+		deployment := st.Stores.Get(r.ID).GetDeployment()
+		for _, d := range deployment.GetDisks() {
+			t[d.GetServerId()] = struct{}{}
+		}
+		for _, m := range deployment.GetMonitors() {
+			t[m.GetServerId()] = struct{}{}
+		}
 	case catalog.KindUsage: // This server's usage determines how much is copied to other servers.
 		t[r.ID] = struct{}{}
 		for v := range st.VolumesOn(r.ID) {

@@ -1,9 +1,11 @@
 package fileserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -78,7 +80,7 @@ func persistRecords(ctx context.Context, root string, to *recordFile) error {
 		last := ctx.Err() != nil
 		names, err := readRecords(root)
 		if err == nil {
-			err = to.save(names)
+			err = to.save(fairOrder(names))
 		}
 		if err != nil || last {
 			return err
@@ -87,6 +89,20 @@ func persistRecords(ctx context.Context, root string, to *recordFile) error {
 		_ = changes.SetReadDeadline(time.Now().Add(rescanInterval))
 		_, _ = changes.Read(events)
 	}
+}
+
+// fairOrder sorts valid records so that every address's first record precedes any address's second,
+// and so on. A full recordFile drops the last names, so a client that creates many records loses only
+// its own.
+func fairOrder(names []string) []string {
+	counts, ranks := map[netip.Addr]int{}, map[string]int{}
+	for _, name := range names {
+		client, _ := parseRecord(name)
+		counts[client]++
+		ranks[name] = counts[client]
+	}
+	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(ranks[a], ranks[b]) })
+	return names
 }
 
 // watchRecords returns an inotify descriptor that reports added and removed records.

@@ -29,19 +29,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// Catalog stores the volume records; see mirror.Catalog.
-type Catalog interface {
-	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
-}
-
-// View is a local cache of the volume records. It may be stale.
-type View interface {
-	// Volume returns a volume's record, or nil if it is unknown.
-	Volume(id string) *argonv1.Volume
-	// VolumeChanged returns a channel that is closed no later than the volume's next change.
-	VolumeChanged(id string) <-chan struct{}
-}
-
 // Options configures a Store.
 type Options struct {
 	ServerID string
@@ -52,8 +39,8 @@ type Options struct {
 	RunDir string
 	// ReserveBytes is the amount of disk space to leave free.
 	ReserveBytes uint64
-	Catalog      Catalog
-	View         View
+	Catalog      volume.Catalog
+	View         volume.View
 	// Note is called for operator-visible events about a volume. It may be nil.
 	Note func(volumeID string, n volume.Note)
 	Log  *slog.Logger

@@ -18,10 +18,7 @@ import (
 
 // Catalog stores the volume records.
 type Catalog interface {
-	// UpdateVolume applies change to the record with compare-and-swap, retrying on conflict, and
-	// returns the record as written. An error from change is returned unwrapped. Nothing is written
-	// before change has been called.
-	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
+	volume.Catalog
 	// GetVolume returns the latest record, using a quorum read.
 	GetVolume(ctx context.Context, id string) (*argonv1.Volume, error)
 }

@@ -19,25 +19,11 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/nbd"
 )
 
-// Catalog stores the volume records.
-type Catalog interface {
-	// UpdateVolume applies change with compare-and-swap, and returns the record as written.
-	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
-}
-
-// View is a local cache of the volume records. It may be stale.
-type View interface {
-	// Volume returns a volume's record, or nil if it is unknown.
-	Volume(id string) *argonv1.Volume
-	// VolumeChanged returns a channel that is closed no later than the volume's next change.
-	VolumeChanged(id string) <-chan struct{}
-}
-
 // Attacher attaches volumes so that they can move between Stores. It is safe for concurrent use.
 type Attacher struct {
 	Stores  volume.Attacher
-	Catalog Catalog
-	View    View
+	Catalog volume.Catalog
+	View    volume.View
 	// Note is called when a move finishes or an attempt fails.
 	Note func(volumeID string, n volume.Note)
 }

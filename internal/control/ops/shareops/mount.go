@@ -50,8 +50,8 @@ func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareReque
 		return "", err
 	case server == nil:
 		return "", ops.NotFound("server", req.GetServer())
-	case !record.AcceptsWorkloads(server):
-		return "", ops.Errorf(ops.ReasonUnsuitable, "server %s cannot mount a share, because it is drained or does not run workloads", req.GetServer())
+	case !record.AcceptsMounts(server):
+		return "", ops.Errorf(ops.ReasonUnsuitable, "server %s cannot mount a share, because it is drained or is a witness", req.GetServer())
 	}
 	if err := machineops.CheckSharePath(ops.Resource{Kind: "server", Name: req.GetServer()}, req.GetName(), at); err != nil {
 		return "", err

@@ -22,7 +22,7 @@ const probeTimeout = time.Minute
 // These patterns keep request fields from being read as options, on a command line or in ceph.conf.
 var (
 	namePattern     = regexp.MustCompile(`^\w[\w.-]{0,127}$`)
-	monitorsPattern = regexp.MustCompile(`^[\w.:,/\[\] -]{1,1000}$`)
+	monitorsPattern = regexp.MustCompile(`^[\w:\[][\w.:,/\[\] -]{0,999}$`)
 	keyPattern      = regexp.MustCompile(`^[A-Za-z0-9+/]{38,200}={0,2}$`)
 )
 

@@ -168,6 +168,9 @@ func changeVolumes(ctx context.Context, p *ops.Parts, req ops.RecordRequest, cha
 				txn.Put(v)
 			}
 		}
+		if target := catalog.Named(&st.Stores, all.of(old).GetMove().GetStore()); target != nil && old.GetMove() == nil {
+			txn.Touch(target) // The start of a move conflicts with the removal of its target.
+		}
 		return nil
 	})
 	return id, err

@@ -50,9 +50,12 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 		at[m.GetInstanceOf().GetServerId()], taken[m.GetInstanceOf().GetNumber()] = m.GetInstanceOf().GetNumber(), true
 	}
 	var list []Slot
-	free := uint32(0)
+	free, accepts := uint32(0), record.AcceptsWorkloads
+	if record.ServerMount(g.GetSpec().GetTemplate()) != nil {
+		accepts = record.AcceptsMounts
+	}
 	for id, s := range st.Servers.All() {
-		if !record.AcceptsWorkloads(s) || !MatchesServer(g, s) {
+		if !accepts(s) || !MatchesServer(g, s) {
 			continue
 		}
 		n := at[id]

@@ -6,7 +6,6 @@
 package machines
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -43,7 +42,9 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
 		d.App, d.On, d.Zone, d.Labels = c.GetAppId(), c.GetServerId(), g.GetSpec().GetZone(), g.GetSpec().GetServerLabels()
-		d.On = cmp.Or(d.On, record.ServerMount(m.GetSpec()).GetServerId())
+	}
+	if mount := record.ServerMount(m.GetSpec()); mount != nil {
+		d.On, d.ServerMount = mount.GetServerId(), true
 	}
 	if resume := m.GetRun().GetResume(); resume != nil {
 		memory := st.Checkpoints.Get(resume.GetCheckpointId())

@@ -29,20 +29,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
 
-// Catalog stores the volume records.
-type Catalog interface {
-	// UpdateVolume applies change with compare-and-swap, and returns the record as written.
-	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
-}
-
-// View is a local cache of the volume records. It may be stale.
-type View interface {
-	// Volume returns a volume's record, or nil if it is unknown.
-	Volume(id string) *argonv1.Volume
-	// VolumeChanged returns a channel that is closed no later than the volume's next change.
-	VolumeChanged(id string) <-chan struct{}
-}
-
 // Barrier synchronizes the volumes of a group snapshot. See mirror.Barrier.PauseTogether.
 type Barrier interface {
 	PauseTogether(ctx context.Context, s *argonv1.Snapshot, pause func()) error
@@ -53,8 +39,8 @@ type Store struct {
 	ServerID string
 	// Dir is a private directory for the gateways' sockets. It is created on first use.
 	Dir     string
-	Catalog Catalog
-	View    View
+	Catalog volume.Catalog
+	View    volume.View
 	Barrier Barrier
 	// Client returns a client for the named store.
 	Client func(ctx context.Context, store string) (*cephcli.Client, error)
