@@ -47,8 +47,8 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 			return m.apps.ServeInstance(ctx, s.paths.machine(guestID), machine.MachineOf(guestID))
 		},
 		Shares: func(ctx context.Context, guestID string, to *container.Spec) error {
-			st := m.view.State()
-			return app.AddShares(ctx, st, m.ceph, st.Machines.Get(machine.MachineOf(guestID)), to)
+			st, id := m.view.State(), machine.MachineOf(guestID)
+			return app.AddShares(ctx, st, m.ceph, st.Machines.Get(id), s.paths.guestDirs().Container(id), to)
 		},
 		Secrets: func(ctx context.Context, guestID string, to *container.Spec) error {
 			resolved, err := m.secrets.Resolve(ctx, m.view.State().Machines.Get(machine.MachineOf(guestID)))

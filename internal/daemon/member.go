@@ -161,10 +161,11 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	defer s.metrics.RegisterLeader(func() int { return len(clusterops.Warnings(ctx, s.Parts())) }, links.Unreachable)()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return links.Run(ctx) })
-	stores := cephstore.Leader{Catalog: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Emit: m.events.Put, Now: time.Now, Log: s.Log}
+	reports := &cephstore.LossReports{}
+	stores := cephstore.Leader{Catalog: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Reports: reports, Emit: m.events.Put, Now: time.Now, Log: s.Log}
 	g.Go(func() error { return stores.Run(ctx) })
 	g.Go(func() error {
-		return subvolumes.Leader{Store: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Log: s.Log}.Run(ctx)
+		return subvolumes.Leader{Store: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, FailingOver: reports.Pending, Log: s.Log}.Run(ctx)
 	})
 	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })

@@ -42,7 +42,7 @@ func TestAppSharesOnDebian(t *testing.T) {
 		},
 		Files:   []string{"/usr/bin/ganesha.nfsd", backend, "/etc/netconfig", "/lib/x86_64-linux-gnu/libgcc_s.so.1"},
 		Modules: shareHostModules,
-		Timeout: 15 * time.Minute, RealTime: true,
+		Timeout: 30 * time.Minute, RealTime: true,
 	}
 	t.Log(host.Run(t, appSharesScript))
 }

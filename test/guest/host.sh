@@ -28,7 +28,7 @@ for item in busybox "$@"; do
 		;;
 	file:*)
 		path=${item#file:}
-		cp -LRp --parents "$path" "$root"
+		(cd / && cp -LRp --parents "$path" "$root")
 		;;
 	*)
 		path=$(command -v "$item")

@@ -3,10 +3,14 @@ package app
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/google/renameio/v2"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/cephclient"
@@ -19,11 +23,12 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephfs"
 )
 
-// cephTimeout bounds the Ceph commands that precede a mount. The agent retries a failed start.
-const cephTimeout = 30 * time.Second
+// cephTimeout bounds each Ceph command that precedes a mount. The agent retries a failed start.
+const cephTimeout = time.Minute
 
-// AddShares adds the shares that a starting instance mounts to its container's spec.
-func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *argonv1.Machine, to *container.Spec) (err error) {
+// AddShares adds the shares that a starting instance mounts to its container's spec. dir is the
+// instance's persistent directory on this server.
+func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *argonv1.Machine, dir string, to *container.Spec) (err error) {
 	if to.Shares, err = shares.Mounts(st, m); err != nil {
 		return err
 	}
@@ -31,6 +36,7 @@ func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients,
 	if gateway {
 		to.Shares = []share.Mount{{Name: m.GetMeta().GetName(), Path: share.SubvolumeDir}}
 	}
+	stores := map[string]bool{}
 	for i := range to.Shares {
 		mount := &to.Shares[i]
 		if !shares.InCeph(st, mount.Name) {
@@ -40,6 +46,13 @@ func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients,
 			return fmt.Errorf("mount share %s: %w", mount.Name, err)
 		}
 		to.StorageNetwork = fmt.Sprintf("/proc/%d/ns/net", os.Getpid())
+		stores[shares.Named(st, mount.Name).GetSubvolume().GetStore()] = true
+	}
+	if len(stores) == 0 {
+		return nil
+	}
+	if err := evictPredecessor(ctx, ceph, stores, dir, shares.CephHostname(m)); err != nil {
+		return fmt.Errorf("end the CephFS sessions of the previous container: %w", err)
 	}
 	if !gateway {
 		return nil
@@ -49,8 +62,29 @@ func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients,
 	return err
 }
 
-// prepareCephMount fetches a share's key. It also evicts the instance's previous container, which
-// still holds its locks if it was killed.
+// evictPredecessor evicts an earlier container with the same host name, which still holds its locks if
+// it was killed. A file in dir records the last host name. The first container of an assignment
+// therefore sends no request, which could otherwise wait for a metadata server that has just failed.
+func evictPredecessor(ctx context.Context, ceph *cephclient.Clients, stores map[string]bool, dir, hostname string) error {
+	path := filepath.Join(dir, "ceph-hostname")
+	if last, _ := os.ReadFile(path); string(last) != hostname {
+		return errors.Join(os.MkdirAll(dir, 0o700), renameio.WriteFile(path, []byte(hostname), 0o600))
+	}
+	ctx, cancel := context.WithTimeout(ctx, cephTimeout)
+	defer cancel()
+	for store := range stores {
+		client, err := ceph.Client(ctx, store)
+		if err == nil {
+			err = cephfs.Evict(ctx, client, hostname)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepareCephMount fetches a share's key.
 func prepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m share.Mount, hostname string) (*share.CephAccess, error) {
 	ctx, cancel := context.WithTimeout(ctx, cephTimeout)
 	defer cancel()
@@ -75,5 +109,5 @@ func prepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.C
 		resolved = append(resolved, "v2:"+at.String())
 	}
 	a.Conf = cephcli.Config(&argonv1.CephConnection{Fsid: connection.GetFsid(), Monitors: strings.Join(resolved, ",")}, a.Key)
-	return a, cephfs.Evict(ctx, client, hostname)
+	return a, nil
 }

@@ -30,7 +30,10 @@ func (p *Pass) End() { p.rc.table.mu.Unlock() }
 // is st itself. During a cluster shutdown or after a call to ShutDown, it is a copy of st in which
 // the machines that must stop have been asked to move off this server.
 func (p *Pass) DesiredState(st *catalog.State) *catalog.State {
-	return withMachinesOrderedOff(st, p.rc.ServerID, p.rc.table.leaving)
+	return withMachinesOrderedOff(st, p.rc.ServerID, p.rc.table.leaving, func(id string) bool {
+		local := p.rc.table.machines[id]
+		return local != nil && len(local.guests) > 0
+	})
 }
 
 // Guests describes the guests on this server for the volume reconciler.

@@ -43,13 +43,17 @@ func (rc *Reconciler) ShutDown(ctx context.Context) {
 // withMachinesOrderedOff returns the catalog with a pending move request on each machine that must
 // not run on the server, so that its guest is stopped and no new one is started. These are the
 // machines that a cluster shutdown holds and, if leaving is set, all other machines. A migration is
-// left to finish unless the cluster is shutting down.
-func withMachinesOrderedOff(st *catalog.State, serverID string, leaving bool) *catalog.State {
+// left to finish unless the cluster is shutting down, and a file server outlasts its clients.
+// hasGuest reports whether a machine has a guest on this server.
+func withMachinesOrderedOff(st *catalog.State, serverID string, leaving bool, hasGuest func(machineID string) bool) *catalog.State {
 	if !leaving && st.Cluster.GetShutdown() == nil {
 		return st
 	}
 	next := st.Clone()
 	for m := range st.MachinesOn(serverID) {
+		if record.IsFileServer(m.GetSpec()) && hasGuest(m.GetMeta().GetId()) && hasActiveClients(st, m, leaving, hasGuest) {
+			continue
+		}
 		mayMigrate := m.GetAssignment().GetMigration() != nil && !record.ShuttingDown(st.Cluster)
 		if reconcile.AssignedTo(m, serverID) && (record.HeldByShutdown(st.Cluster, m) || leaving && !mayMigrate) {
 			m = proto.CloneOf(m)
@@ -58,6 +62,18 @@ func withMachinesOrderedOff(st *catalog.State, serverID string, leaving bool) *c
 		}
 	}
 	return next
+}
+
+// hasActiveClients reports whether a workload that is being shut down may still have to write its
+// cached data to a file server. A server that is leaving considers only its own guests, because it
+// may lack the quorum to learn about others.
+func hasActiveClients(st *catalog.State, fileServer *argonv1.Machine, leaving bool, hasGuest func(machineID string) bool) bool {
+	for m := range st.MachinesSharing(fileServer.GetMeta().GetName()) {
+		if hasGuest(m.GetMeta().GetId()) || !leaving && !record.AtRest(m) && st.Leases.Has(m.GetAssignment().GetServerId()) {
+			return true
+		}
+	}
+	return false
 }
 
 // explainShutdown adds the reason to the observation of a machine that a cluster shutdown stops.

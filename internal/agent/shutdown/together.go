@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/clustershutdown"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -215,14 +216,15 @@ func stoppingGuests(st *catalog.State, serverID string) bool {
 }
 
 // hasDependents reports whether another server needs the given one until its own guests have
-// stopped: for a replica of a volume that it has attached, or for quorum.
+// stopped: for a replica of a volume that it has attached, for quorum, or for Ceph's daemons.
 func hasDependents(st *catalog.State, serverID string) bool {
 	for v := range st.VolumesOn(serverID) {
 		if primary := v.GetAttachment().GetServerId(); primary != serverID && stoppingGuests(st, primary) {
 			return true
 		}
 	}
-	if !isVoter(st, serverID) || quorumRemains(st, serverID) && !record.ShuttingDown(st.Cluster) {
+	forQuorum := isVoter(st, serverID) && (!quorumRemains(st, serverID) || record.ShuttingDown(st.Cluster))
+	if !forQuorum && !cephrecord.RunsCeph(cephrecord.DeployedStore(st), serverID) {
 		return false
 	}
 	for id := range st.Leases.All() {

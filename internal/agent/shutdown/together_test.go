@@ -21,6 +21,7 @@ func TestServersThatStopTogether(t *testing.T) {
 		stops    stops
 		off      []string
 		shutdown bool
+		osdOn    string
 		// needed lists the stopping servers that must stay up.
 		needed string
 		all    bool
@@ -29,6 +30,7 @@ func TestServersThatStopTogether(t *testing.T) {
 		{name: "quorum remains", stops: stops{"a": idle, "d": busy}},
 		{name: "quorum depends on the voters", stops: stops{"a": idle, "b": idle, "d": busy}, needed: "ab"},
 		{name: "a replica is in use", stops: stops{"d": busy, "e": idle}, needed: "e"},
+		{name: "an OSD may be in use", stops: stops{"a": busy, "d": idle, "e": idle}, osdOn: "e", needed: "e"},
 		{name: "the guests have stopped", stops: stops{"a": idle, "b": idle, "d": idle, "e": idle}},
 		{name: "the server has restarted", stops: stops{"a": idle, "b": idle, "c": idle, "d": obsolete, "e": idle}},
 		{name: "all servers", stops: stops{"a": idle, "b": idle, "c": idle, "d": busy, "e": idle}, needed: "abce", all: true},
@@ -56,6 +58,7 @@ func TestServersThatStopTogether(t *testing.T) {
 			st.Volumes.Put("v", &argonv1.Volume{
 				Meta: &argonv1.Meta{Id: "v"}, Attachment: &argonv1.Attachment{ServerId: "d"}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: "e"}},
 			})
+			st.Stores.Put("big", &argonv1.Store{Deployment: &argonv1.CephDeployment{Disks: []*argonv1.CephDisk{{ServerId: tt.osdOn}}}})
 			st = st.Relink()
 			needed := ""
 			for _, id := range servers {

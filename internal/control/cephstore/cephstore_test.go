@@ -129,3 +129,11 @@ func TestEachLossIsReportedOnce(t *testing.T) {
 		t.Errorf("new loss: got %s, want %s", got, want)
 	}
 }
+
+func TestUnrecordedOSDKeepsItsNumber(t *testing.T) {
+	st, s := cluster("")
+	recordDisks(st, s.GetDeployment(), deploy.Tree{NextOSD: 4})
+	if got := s.GetDeployment().GetNextOsd(); got != 4 {
+		t.Errorf("next OSD number = %d, want 4", got)
+	}
+}

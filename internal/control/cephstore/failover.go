@@ -2,27 +2,44 @@ package cephstore
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/host/backoff"
-	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 )
 
 // lossInterval is the time between two checks for lost servers. A check reads only memory.
 const lossInterval = 100 * time.Millisecond
 
+// LossReports remembers which lost servers have been reported to the deployed store. The zero value is
+// ready to use, and is safe for concurrent use.
+type LossReports struct {
+	reported atomic.Pointer[map[string]time.Time]
+}
+
+// Pending reports whether Ceph has yet to be told that a daemon was lost with its server.
+func (r *LossReports) Pending(s *argonv1.Store, lost map[string]time.Time) bool {
+	return len(r.due(s, lost)) > 0
+}
+
+func (r *LossReports) due(s *argonv1.Store, lost map[string]time.Time) [][]string {
+	if reported := r.reported.Load(); reported != nil {
+		return lossCommands(s, lost, *reported)
+	}
+	return lossCommands(s, lost, nil)
+}
+
 // reportLosses tells Ceph about each lost server until ctx is done or the store has been removed.
 // Each loss is reported once: if only Argon's daemon has failed, Ceph's daemons rejoin and stay.
 func (l Leader) reportLosses(ctx context.Context, storeID string) {
-	reported := map[string]time.Time{}
 	for backoff.Sleep(ctx, lossInterval) == nil {
 		s, lost := l.View.State().Stores.Get(storeID), l.Lost()
 		if s == nil || s.GetRemoving() {
 			return
 		}
-		commands := lossCommands(s, lost, reported)
+		commands := l.Reports.due(s, lost)
 		if len(commands) == 0 {
 			continue
 		}
@@ -31,7 +48,7 @@ func (l Leader) reportLosses(ctx context.Context, storeID string) {
 			_ = backoff.Sleep(ctx, time.Second) // The loop's condition handles cancellation.
 			continue
 		}
-		reported = lost
+		l.Reports.reported.Store(&lost)
 		l.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-failover", "marked the Ceph daemons of lost servers as down")
 	}
 }
@@ -43,7 +60,7 @@ func (l Leader) runCommands(ctx context.Context, s *argonv1.Store, commands [][]
 	if err != nil {
 		return err
 	}
-	return deploy.Admin{Client: c}.Do(ctx, commands...)
+	return c.Batch(ctx, commands...)
 }
 
 // lossCommands returns the Ceph commands for the losses that have not been reported, most urgent first.

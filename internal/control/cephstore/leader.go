@@ -45,10 +45,11 @@ type Leader struct {
 	// Client returns a client for the named store.
 	Client func(ctx context.Context, name string) (*cephcli.Client, error)
 	// Lost returns the lost servers by ID, with the time at which each loss was noticed.
-	Lost func() map[string]time.Time
-	Emit func(*argonv1.Event)
-	Now  func() time.Time
-	Log  *slog.Logger
+	Lost    func() map[string]time.Time
+	Reports *LossReports
+	Emit    func(*argonv1.Event)
+	Now     func() time.Time
+	Log     *slog.Logger
 }
 
 // Run manages each store in its own goroutine, so that an unreachable store delays no other. It

@@ -85,6 +85,7 @@ func (m *manager) reconcileMonitors(ctx context.Context, admin deploy.Admin) (*a
 
 // recordDisks copies the OSDs' state to the record, and drops purged disks that no server can erase.
 func recordDisks(st *catalog.State, d *argonv1.CephDeployment, tree deploy.Tree) {
+	d.NextOsd = max(d.GetNextOsd(), tree.NextOSD) // A restored catalog lacks the disks that were added after its backup.
 	d.Disks = slices.DeleteFunc(d.Disks, func(disk *argonv1.CephDisk) bool {
 		return disk.GetPhase() == cephrecord.OSDErasing && !st.Servers.Has(disk.GetServerId())
 	})

@@ -29,7 +29,8 @@ func (p *Planner) app(g *argonv1.App) {
 	for m := range p.st.InstancesOf(g.GetMeta().GetId()) {
 		instances[m.GetInstanceOf().GetNumber()] = m
 	}
-	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+	mount := record.ServerMount(g.GetSpec().GetTemplate())
+	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED || mount != nil && !p.st.Servers.Has(mount.GetServerId()) {
 		for _, m := range instances {
 			p.removeInstance(m)
 		}

@@ -55,7 +55,8 @@ func TestUpdateMovesInstancesToMatchingServers(t *testing.T) {
 	}
 }
 
-func TestServerMountNeedsNoComputeRole(t *testing.T) {
+// TestServerMount follows a mount on a server without the compute role, until the server is removed.
+func TestServerMount(t *testing.T) {
 	g := webApp()
 	g.Spec.Instances, g.Spec.Everywhere = 0, true
 	g.Spec.Template.Container = &argonv1.Container{ServerMount: &argonv1.ServerMount{ServerId: "b", Path: "/srv"}}
@@ -69,4 +70,8 @@ func TestServerMountNeedsNoComputeRole(t *testing.T) {
 	r.drain("b", &argonv1.Drain{})
 	r.advance(10 * time.Second)
 	r.expect()
+	r.dead("b").Servers.Delete("b")
+	if r.advance(time.Second); r.Apps.Has("g") {
+		t.Error("the mount has outlived its server")
+	}
 }

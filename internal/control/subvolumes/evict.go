@@ -2,7 +2,6 @@ package subvolumes
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -29,11 +28,12 @@ func (l Leader) evictLoop(ctx context.Context, store string) {
 	var before clients
 	due, timeout := true, minEvictTimeout
 	for backoff.Sleep(ctx, backoff.UntilNextTick(checkInterval)) == nil {
-		now := clientsOf(l.View.State(), store, l.Lost())
+		st, lost := l.View.State(), l.Lost()
+		now := clientsOf(st, store, lost)
 		for name := range before.hostnames {
 			due = due || !now.hostnames[name]
 		}
-		if before, due = now, due && len(now.users) > 0; !due {
+		if before, due = now, due && len(now.users) > 0; !due || l.FailingOver(catalog.Named(&st.Stores, store), lost) {
 			continue
 		}
 		if err := l.evictStale(ctx, store, timeout); err != nil {
@@ -60,11 +60,11 @@ func (l Leader) evictStale(ctx context.Context, store string, timeout time.Durat
 	if err := l.View.Sync(ctx); err != nil {
 		return err
 	}
-	for _, s := range clientsOf(l.View.State(), store, l.Lost()).stale(sessions) {
+	stale := clientsOf(l.View.State(), store, l.Lost()).stale(sessions)
+	for _, s := range stale {
 		l.Log.Info("evicting a CephFS client", "store", store, "client", s.Hostname)
-		err = errors.Join(err, cephfs.Fence(ctx, client, s))
 	}
-	return err
+	return cephfs.Fence(ctx, client, stale)
 }
 
 // clients holds the CephX users of a store's shares, and the host names that may have sessions.
@@ -72,6 +72,9 @@ type clients struct{ users, hostnames map[string]bool }
 
 func clientsOf(st *catalog.State, store string, lost map[string]time.Time) clients {
 	c := clients{users: map[string]bool{}, hostnames: map[string]bool{}}
+	if st.Cluster.GetHaPaused() != nil { // The workloads of a disconnected server keep running.
+		lost = nil
+	}
 	add := func(m *argonv1.Machine) bool {
 		server := m.GetAssignment().GetServerId()
 		if _, wasLost := lost[server]; m.GetInstanceOf() != nil && server != "" && (!wasLost || placement.Alive(st, server)) {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephfs"
@@ -32,5 +34,9 @@ func TestStaleClients(t *testing.T) {
 	}
 	if got := clientsOf(st.Relink(), "big", map[string]time.Time{"down": {}}).stale(slices.Concat(sessions, want)); !slices.Equal(got, want) {
 		t.Errorf("stale clients = %q, want %q", got, want)
+	}
+	st.Cluster = &argonv1.Cluster{HaPaused: timestamppb.Now()}
+	if got := clientsOf(st, "big", map[string]time.Time{"down": {}}).stale(want); !slices.Equal(got, want[1:]) {
+		t.Errorf("stale clients while high availability is paused = %q, want %q", got, want[1:])
 	}
 }

@@ -32,7 +32,9 @@ type Leader struct {
 	Client func(ctx context.Context, store string) (*cephcli.Client, error)
 	// Lost returns the servers that are considered failed, by ID.
 	Lost func() map[string]time.Time
-	Log  *slog.Logger
+	// FailingOver reports whether a store may still send requests to daemons on the lost servers.
+	FailingOver func(s *argonv1.Store, lost map[string]time.Time) bool
+	Log         *slog.Logger
 }
 
 // Run runs the loops until ctx is done. Each store has its own loops, so an unreachable store does not

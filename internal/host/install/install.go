@@ -150,6 +150,10 @@ func (o Options) installDependencies(ctx context.Context) error {
 	if _, err := exec.LookPath("apt-get"); err != nil {
 		return fmt.Errorf("install: apt-get not found; install the equivalents of these Debian packages: %s", list)
 	}
+	unneeded := []string{"nfs-ganesha.service"}
+	if !o.installed(dependency{program: "rpcbind"}) {
+		unneeded = append(unneeded, "rpcbind.socket", "rpcbind.service")
+	}
 	o.Progress("installing " + list)
 	for _, args := range [][]string{{"update"}, append([]string{"install", "--yes", "--no-install-recommends"}, missing...)} {
 		cmd := exec.CommandContext(ctx, "apt-get", args...)
@@ -161,9 +165,9 @@ func (o Options) installDependencies(ctx context.Context) error {
 	if !slices.Contains(missing, ganeshaPackage) {
 		return nil
 	}
-	// The package starts an NFS server on the host. Argon runs its own for each share.
-	if err := o.run(exec.CommandContext(ctx, "systemctl", "disable", "--now", "nfs-ganesha.service")); err != nil {
-		o.Progress("failed to disable nfs-ganesha.service, which Argon does not need: " + err.Error())
+	// The package starts an NFS server and rpcbind on the host. Argon runs its own server for each share.
+	if err := o.run(exec.CommandContext(ctx, "systemctl", append([]string{"disable", "--now"}, unneeded...)...)); err != nil {
+		o.Progress(fmt.Sprintf("failed to disable %s, which Argon does not need: %v", strings.Join(unneeded, ", "), err))
 	}
 	return nil
 }

@@ -94,12 +94,12 @@ func checkChange(st *catalog.State, name string, from, to *argonv1.ShareSpec) er
 	return nil
 }
 
-// appSpec returns the spec of the app that serves a share. The file server has a high priority, so
-// that it starts before its clients and stops after them. It is not rebalanced, because
+// appSpec returns the spec of the app that serves a share. The file server has the highest priority,
+// so that no client preempts it or starts before it. It is not rebalanced, because
 // every move stalls all of its clients.
 func appSpec(name string, s *argonv1.ShareSpec) *argonv1.AppSpec {
 	template := &argonv1.MachineSpec{
-		MemoryBytes: s.GetMemoryBytes(), Priority: argonv1.Priority_PRIORITY_HIGH, Rebalance: argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER,
+		MemoryBytes: s.GetMemoryBytes(), Priority: argonv1.Priority_PRIORITY_HIGHEST, Rebalance: argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER,
 		Container: &argonv1.Container{Export: s.GetExport(), WritableLayerBytes: layerBytes, Health: &argonv1.HealthCheck{Port: share.Port}},
 	}
 	if s.GetNetworkId() != "" {

@@ -14,8 +14,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
+	"unicode"
 
 	"github.com/google/renameio/v2"
 
@@ -82,20 +84,50 @@ func (c *Client) Command(ctx context.Context, program string, args ...string) *e
 // Run runs a Ceph program and returns its standard output. Commands wait indefinitely for
 // unavailable OSDs, so ctx should have a deadline. If the program fails, the error is an *Error.
 func (c *Client) Run(ctx context.Context, program string, args ...string) ([]byte, error) {
+	stdout, _, err := run(ctx, c.Command(ctx, program, args...), program+" "+strings.Join(args, " "))
+	return stdout, err
+}
+
+// Batch runs monitor commands in order in one ceph process, which saves half a second for each command
+// after the first. A failed command does not stop the others. No argument may contain white space.
+func (c *Client) Batch(ctx context.Context, commands ...[]string) error {
+	if len(commands) == 0 {
+		return nil
+	}
+	var lines []string
+	for _, args := range commands {
+		if slices.ContainsFunc(args, func(arg string) bool { return strings.ContainsFunc(arg, unicode.IsSpace) }) {
+			return fmt.Errorf("invalid Ceph command %q: an argument contains white space", args)
+		}
+		lines = append(lines, strings.Join(args, " "))
+	}
+	cmd, command := c.Command(ctx, "ceph"), "ceph "+strings.Join(lines, "; ")
+	cmd.Stdin = strings.NewReader(strings.Join(lines, "\n") + "\n")
+	_, stderr, err := run(ctx, cmd, command)
+	for line := range strings.Lines(string(stderr)) { // The exit code does not reflect the commands.
+		if strings.HasPrefix(line, "Error ") {
+			return fmt.Errorf("%s: %s", command, strings.TrimSpace(line))
+		}
+	}
+	return err
+}
+
+// run returns the output of a successful program. The command argument describes it in errors.
+func run(ctx context.Context, cmd *exec.Cmd, command string) (stdout, stderr []byte, err error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	out, err := c.Command(ctx, program, args...).Output()
-	if err == nil {
-		return out, nil
+	var messages bytes.Buffer
+	cmd.Stderr = &messages
+	if stdout, err = cmd.Output(); err == nil {
+		return stdout, messages.Bytes(), nil
 	}
-	command := program + " " + strings.Join(args, " ")
 	if ctx.Err() != nil {
-		return nil, fmt.Errorf("%s: %w", command, context.Cause(ctx))
+		return nil, nil, fmt.Errorf("%s: %w", command, context.Cause(ctx))
 	}
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
-		return nil, &Error{Command: command, Errno: syscall.Errno(exit.ExitCode()), Message: LastLine(exit.Stderr)}
+		return nil, nil, &Error{Command: command, Errno: syscall.Errno(exit.ExitCode()), Message: LastLine(messages.Bytes())}
 	}
-	return nil, fmt.Errorf("%s: %w", command, err)
+	return nil, nil, fmt.Errorf("%s: %w", command, err)
 }
 
 // JSON is like Run, but requests JSON output and decodes it into result.

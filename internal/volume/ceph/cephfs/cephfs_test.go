@@ -37,6 +37,7 @@ func TestSubvolume(t *testing.T) {
 		check(t, v.TakeSnapshot(ctx, "monday"))
 	}
 	checkKeys(t, cluster, v)
+	checkFence(t, v.Client)
 	for range 2 {
 		check(t, v.Remove(ctx))
 	}
@@ -45,6 +46,18 @@ func TestSubvolume(t *testing.T) {
 		if check(t, err); strings.Contains(string(out), subvolumeName(v.ShareID)) {
 			t.Errorf("%q still lists the subvolume after its removal", list)
 		}
+	}
+}
+
+// checkFence checks that a failure to blocklist one client is reported, and does not spare the next client.
+func checkFence(t *testing.T, c *cephcli.Client) {
+	const valid = "192.0.2.1:0/7"
+	if Fence(t.Context(), c, []Session{{Address: "invalid"}, {Address: valid}}) == nil {
+		t.Error("Fence accepted an invalid address")
+	}
+	out, err := c.Run(t.Context(), "ceph", "osd", "blocklist", "ls")
+	if check(t, err); !strings.Contains(string(out), valid) {
+		t.Errorf("blocklist = %q, want an entry for %s", out, valid)
 	}
 }
 

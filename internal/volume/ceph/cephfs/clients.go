@@ -43,11 +43,14 @@ func Evict(ctx context.Context, c *cephcli.Client, hostname string) error {
 	return err
 }
 
-// Fence blocklists a client that may still be running. The metadata servers then drop its session.
-// Unlike the entry that Evict adds, this one does not expire after an hour.
-func Fence(ctx context.Context, c *cephcli.Client, s Session) error {
-	_, err := c.Run(ctx, "ceph", "osd", "blocklist", "add", s.Address, strconv.Itoa(cephcli.BlocklistSeconds))
-	return err
+// Fence blocklists clients that may still be running. The metadata servers then drop their sessions.
+// Unlike the entry that Evict adds, these entries do not expire after an hour.
+func Fence(ctx context.Context, c *cephcli.Client, sessions []Session) error {
+	var commands [][]string
+	for _, s := range sessions {
+		commands = append(commands, []string{"osd", "blocklist", "add", s.Address, strconv.Itoa(cephcli.BlocklistSeconds)})
+	}
+	return c.Batch(ctx, commands...)
 }
 
 // These are the monitors' default ports for the two versions of Ceph's protocol.

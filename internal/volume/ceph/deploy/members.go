@@ -47,6 +47,8 @@ type Tree struct {
 	OSDs map[string]OSDState
 	// Parents maps the name of each bucket or OSD to the bucket that contains it.
 	Parents map[string]string
+	// NextOSD exceeds the number of every OSD.
+	NextOSD uint32
 }
 
 // Tree reads the CRUSH hierarchy. It needs an active manager.
@@ -69,6 +71,7 @@ func (a Admin) Tree(ctx context.Context) (Tree, error) {
 			parents[child] = n.Name
 		}
 		if tree.Parents[n.Name] = parents[n.ID]; n.ID >= 0 {
+			tree.NextOSD = max(tree.NextOSD, uint32(n.ID)+1)
 			tree.OSDs[n.Name] = OSDState{Exists: true, Up: n.Status == "up", In: n.Reweight > 0, UsedBytes: n.UsedKiB << 10}
 		}
 	}

@@ -95,7 +95,11 @@ func (n Node) Prepared(d Daemon) bool {
 
 // Service returns the process that runs a prepared daemon.
 func (n Node) Service(d Daemon) proc.Service {
-	return proc.Service{ID: d.String(), Command: n.command(d, "-d"), LogDir: filepath.Join(n.Dir, "log", d.String())}
+	command := n.command(d, "-d")
+	if d.Type == OSD { // A changed command restarts the OSD. A server with a monitor cannot change its address.
+		command = append(command, "--public-addr", n.Address)
+	}
+	return proc.Service{ID: d.String(), Command: command, LogDir: filepath.Join(n.Dir, "log", d.String())}
 }
 
 func (n Node) command(d Daemon, args ...string) []string {
