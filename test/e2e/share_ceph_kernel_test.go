@@ -18,7 +18,8 @@ func cephClientHost(t *testing.T) harness.DebianHost {
 		Modules:  []string{"aes_generic", "cbc", "ctr", "ghash-generic", "gcm", "ceph"},
 	}
 	for _, pattern := range []string{
-		"/usr/bin/python3", "/usr/lib/python3.*", packages + "rados*.so", packages + "ceph_*.py", packages + "prettytable*", packages + "wcwidth",
+		"/usr/bin/python3", "/usr/lib/python3.*", packages + "rados*.so", packages + "cephfs*.so",
+		packages + "ceph_*.py", packages + "prettytable*", packages + "wcwidth",
 	} {
 		paths, err := filepath.Glob(pattern)
 		must(t, err)

@@ -124,6 +124,10 @@ osd_pool_default_read_lease_ratio = 0.2
 # with the MDS.
 mds_early_reply = false
 
+# Some operations wait for the journal flush at the MDS's next tick, by default for up to 5 s. One is
+# the first lookup of a file that another client has linked and unlinked, as Git does for every object.
+mds_tick_interval = 0.25
+
 # The volumes module is always on. The manager imports even inactive modules unless they are listed here.
 mgr_initial_modules = ""
 mgr_disabled_modules = alerts,influx,insights,iostat,localpool,mirroring,nfs,osd_perf_query,osd_support,restful,selftest,snap_schedule,stats,telegraf,test_orchestrator,zabbix
