@@ -7,7 +7,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
@@ -105,6 +107,8 @@ func TestCephShare(t *testing.T) {
 		{"independence", cephShare.checkIndependence},
 		{"snapshots", cephShare.checkSnapshots},
 		{"quota", cephShare.checkQuota},
+		{"pending share", cephShare.checkPending},
+		{"layout", cephShare.checkLayout},
 		{"removal", cephShare.checkRemoval},
 	} {
 		t.Run(step.name, func(t *testing.T) { step.run(cephShare{c.For(t)}) })
@@ -117,6 +121,8 @@ func (c cephShare) checkOwnership() {
 	c.in("web", "test $(stat -c %u /data/mine) = 1000; ! mkdir /data/.snap/forged")
 	c.argon("app rm user --force --yes")
 	c.refuses("share set home --read-only", "mount it directly")
+	c.refuses("app run nested --image web --share home:/data --volume v:/data/sub -- true", "inside share home")
+	c.refuses("volume move nfs-home --store big", "belongs to a share")
 }
 
 // checkCoherence overwrites data that another client has read and keeps open, without changing its size.
@@ -150,6 +156,8 @@ func (c cephShare) checkServerMount() {
 	c.refuses("share unmount home "+dir, "are open")
 	must(c.T, f.Close())
 	c.argon("share unmount home", dir)
+	c.refuses("share mount home --on s1 "+filepath.Dir(dir), "not empty")
+	c.argon("share unmount home --on s1", filepath.Dir(dir))
 	must(c.T, os.Remove(dir))
 }
 
@@ -183,6 +191,28 @@ func (c cephShare) checkQuota() {
 	c.argon("share resize home 640MiB")
 	c.eventuallyIn("web", write)
 	c.Eventually("the usage shows the new size", func() bool { return shareView(c.Cluster, c.S(1), "home").GetUsage().GetTotalBytes() == 640<<20 })
+}
+
+// checkPending uses and removes shares whose subvolumes do not exist yet.
+func (c cephShare) checkPending() {
+	since := time.Now()
+	c.argon("share create new --store big --no-wait")
+	c.argon("app run early --image web --stop-timeout 1s --share new:/data -- sleep 9999")
+	if failures := c.Events(c.S(1), "instance-failed", since); len(failures) > 0 {
+		c.T.Errorf("the instance did not wait for its share: %v", failures)
+	}
+	c.argon("app rm early --force --yes")
+	c.argon("share create brief --store big --no-wait")
+	c.argon("share rm brief new --yes")
+}
+
+// checkLayout checks that a client cannot make new files unwritable by removing the share's layout.
+func (c cephShare) checkLayout() {
+	dir := filepath.Join(c.T.TempDir(), "home")
+	c.argon("share mount home", dir)
+	c.T.Logf("removing the layout: %v", syscall.Removexattr(dir, "ceph.dir.layout"))
+	c.argon("share unmount home", dir)
+	c.in("web", "echo data | dd of=/data/new conv=fsync")
 }
 
 func (c cephShare) checkRemoval() {

@@ -37,7 +37,8 @@ Applying the same files again changes nothing.
 A document is an API create request with a kind, which is one of
 ` + strings.Join(apply.Kinds, ", ") + `.
 Omitted fields keep their values. All files are checked before any change is
-made. In a directory, the files that end in .yaml or .yml are read.
+made, but the server can still refuse a value, such as a size. In a directory,
+the files that end in .yaml or .yml are read.
 
 Nothing is removed without --prune. With it, the volumes, shares, machines and
 apps that match --selector and are not in the files are listed and, after

@@ -36,7 +36,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		allowCommand(sess), denyCommand(sess), mountCommand(sess), unmountCommand(sess), removeCommand(sess), serveCommand(sess), holdCommand())
 	cmd.Long = `A share is a replicated file system that many apps and machines can mount at
 once, over NFS. If its server fails, the share restarts on another server at the
-same address, and its clients continue after a pause.
+same address, and its clients continue after a pause. In a Ceph store, a share
+is a CephFS subvolume, which apps and servers mount directly.
 
 A share's file server is a singleton app with the share's name: use "argon app"
 to read its logs, or to stop, start or restart it.`

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -133,7 +134,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 		p.putMachine(m, next, "is waiting for its server", events...)
 		return
 	}
-	if waits := p.waitsForDisk(m); waits != "" {
+	if waits := cmp.Or(p.waitsForDisk(m), p.waitsForShare(m)); waits != "" {
 		p.wait()
 		p.setWaiting(next, join(prefix, waits))
 		p.putMachine(m, next, "is waiting: "+waits, events...)
@@ -194,6 +195,17 @@ func (p *Planner) onFailure(m *argonv1.Machine) (*argonv1.Machine, []*argonv1.Ev
 // longer performing it.
 func (p *Planner) endMigration(m *argonv1.Machine, why string) {
 	workload.EndMigration(m.Assignment, p.st.Servers.Get(m.GetAssignment().GetServerId()), p.now, why)
+}
+
+// waitsForShare describes the first share that a workload cannot mount because the share is still being
+// created, or returns "" if there is none. A share gets its file server last.
+func (p *Planner) waitsForShare(m *argonv1.Machine) string {
+	for _, use := range m.GetSpec().GetShares() {
+		if use.GetPath() != "" && catalog.Named(&p.st.Machines, use.GetName()) == nil {
+			return fmt.Sprintf("share %s is still being created", use.GetName())
+		}
+	}
+	return ""
 }
 
 // waitsForDisk checks whether all of a machine's volumes are available. It returns a description of

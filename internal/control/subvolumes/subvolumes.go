@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -22,6 +24,8 @@ import (
 const (
 	stepTimeout = 2 * time.Minute
 	retryPause  = 3 * time.Second
+	// parallelSteps is the number of shares in one store that are changed at once.
+	parallelSteps = 4
 )
 
 // Leader runs the loops. All fields are required.
@@ -73,13 +77,14 @@ func (l Leader) reconcileLoop(ctx context.Context, store string) {
 	for ctx.Err() == nil {
 		changed := l.View.ChangedAmong(catalog.KindApp, catalog.KindMachine)
 		st := l.View.State()
-		var failed error
+		var steps errgroup.Group
+		steps.SetLimit(parallelSteps)
 		for g := range st.SharesIn(store) {
 			if next := nextStep(st, g); next != nil {
-				failed = errors.Join(failed, l.perform(ctx, g, next))
+				steps.Go(func() error { return l.perform(ctx, g, next) })
 			}
 		}
-		if failed != nil {
+		if failed := steps.Wait(); failed != nil {
 			l.Log.Debug("failed to update subvolumes; retrying", "store", store, "err", failed)
 			_ = backoff.Sleep(ctx, retryPause) // the loop checks ctx
 			continue

@@ -11,12 +11,15 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/app/container"
 )
 
 // runc prepares a container's mounts while the host's file system is still its root, and some runc
 // releases follow symlinks in the image during that step (CVE-2026-41579). The functions in this
 // file therefore give runc mount targets that contain no symlink. The resolved targets cannot go
-// stale, because no process runs in the container yet.
+// stale, because no process runs in the container yet, and because no target may lead through a
+// share, which other clients can change at any time.
 
 // maxSymlinks limits the symlinks in one path, as the kernel does.
 const maxSymlinks = 40
@@ -119,6 +122,9 @@ func (t *mountTable) readlink(name string) (string, error) {
 		// mount.
 		if name == m.Destination || m.Type != "bind" {
 			return "", nil
+		}
+		if isUnder(m.Source, container.SharesDir) {
+			return "", fmt.Errorf("%s is inside the share at %s, whose other clients could redirect the mount", name, m.Destination)
 		}
 		source, rest = m.Source, strings.TrimPrefix(name, m.Destination)
 		break

@@ -4,6 +4,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -59,6 +60,20 @@ func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, tak
 			return ops.Invalidf("%s: share %s: mount path %s is already in use", is, use.GetName(), at)
 		}
 		use.Path, taken = at, append(taken, at)
+	}
+	return checkNotNested(is, s, taken)
+}
+
+// checkNotNested refuses a container's mount inside a share. Another client of the share could
+// replace the mount point with a symlink.
+func checkNotNested(is ops.Resource, s *argonv1.MachineSpec, paths []string) error {
+	if is.Kind == "machine" {
+		return nil
+	}
+	for _, use := range s.GetShares() {
+		if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasPrefix(p, use.GetPath()+"/") }); i >= 0 {
+			return ops.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: mount it elsewhere, and put a symlink in the share", is, paths[i], use.GetName())
+		}
 	}
 	return nil
 }

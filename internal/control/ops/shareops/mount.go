@@ -3,6 +3,7 @@ package shareops
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"path"
 	"strings"
@@ -73,7 +74,12 @@ func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareReque
 		Networks:  []*argonv1.NetworkInterface{{NetworkId: shares.NetworkID(g.GetSpec().GetTemplate())}},
 		Container: &argonv1.Container{ServerMount: &argonv1.ServerMount{ServerId: server.GetMeta().GetId(), Path: at}, WritableLayerBytes: layerBytes},
 	}}
-	return holder, appops.PlanCreate(st, txn, &argonv1.CreateAppRequest{Name: holder, Spec: spec}, nil)
+	err = appops.PlanCreate(st, txn, &argonv1.CreateAppRequest{Name: holder, Spec: spec}, nil)
+	if coded, ok := errors.AsType[*ops.Error](err); ok { // The user has not seen the app's name.
+		subject := fmt.Sprintf("mount share %s on server %s:", req.GetName(), req.GetServer())
+		return "", ops.WithMessage(coded, strings.Replace(coded.Error(), "app "+holder+":", subject, 1))
+	}
+	return holder, err
 }
 
 // UnmountShare removes a server's mount of a share. It returns once the mount is gone.

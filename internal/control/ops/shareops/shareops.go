@@ -8,6 +8,7 @@ package shareops
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -198,7 +199,10 @@ func (s Shares) RemoveShare(ctx context.Context, req *argonv1.RemoveShareRequest
 		return nil, err
 	}
 	_, err = volumeops.Volumes{Parts: s.Parts}.RemoveVolume(ctx, &argonv1.RemoveVolumeRequest{Name: v.GetVolume(), AcceptLoss: true})
-	if err != nil && ops.Classify(ctx, err) != ops.ReasonNotFound {
+	if coded, ok := errors.AsType[*ops.Error](err); ok && coded.Detail.GetReason() == ops.ReasonNotFound {
+		err = nil // The controller creates and removes the recovery volume of a share in Ceph.
+	}
+	if err != nil {
 		return nil, err
 	}
 	return &argonv1.RemoveShareResponse{}, nil

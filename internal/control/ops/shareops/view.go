@@ -26,6 +26,9 @@ func view(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
 		Meta: g.GetMeta(), Spec: spec, Volume: volumeName(g), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),
 		Users: shares.Users(st, name), Problem: cmp.Or(g.GetSubvolume().GetProblem(), g.GetProblem()), Subvolume: g.GetSubvolume(),
 	}
+	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+		v.Problem = cmp.Or(v.GetProblem(), "the share is being removed")
+	}
 	for _, s := range g.GetSubvolume().GetSnapshots() {
 		if s.GetTaken() && !s.GetRemoving() {
 			v.Snapshots = append(v.Snapshots, s.GetName())

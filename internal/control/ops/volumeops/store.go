@@ -136,6 +136,8 @@ func checkMovable(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) e
 	switch {
 	case driver.Of(v).Local || want.GetStore() == driver.LocalName:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s %s: the local store does not support moves", what, is)
+	case record.IsFileServer(MachineUsing(st, v).GetSpec()) && want.GetStore() != driver.MirrorName:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s %s: it belongs to a share, which cannot move to another store: create a share there, and copy the files", what, is)
 	case len(v.GetSnapshots()) > 0:
 		return ops.Errorf(ops.ReasonInUse, "%s %s: its snapshots cannot move with it: remove its snapshots and checkpoints first", what, is).
 			Suggest(ops.Remedy(ops.ActionListSnapshots, "volume", is.Name))

@@ -13,11 +13,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
 	"syscall"
-	"unicode"
 
 	"github.com/google/renameio/v2"
 
@@ -76,7 +76,11 @@ func New(path string, c *argonv1.CephConnection, key string) (*Client, error) {
 // The program is killed when ctx is done or the thread that started it exits, so the caller must
 // lock its goroutine to its thread until the program has finished.
 func (c *Client) Command(ctx context.Context, program string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, program, append([]string{"--conf", c.Conf, "--id", c.User}, args...)...)
+	return child(ctx, program, append([]string{"--conf", c.Conf, "--id", c.User}, args...))
+}
+
+func child(ctx context.Context, program string, args []string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return cmd
 }
@@ -88,16 +92,19 @@ func (c *Client) Run(ctx context.Context, program string, args ...string) ([]byt
 	return stdout, err
 }
 
+// plainArgument matches names, numbers and addresses, which ceph cannot mistake for an option or split.
+var plainArgument = regexp.MustCompile(`^[\w\[][\w.:/\[\]-]*$`)
+
 // Batch runs monitor commands in order in one ceph process, which saves half a second for each command
-// after the first. A failed command does not stop the others. No argument may contain white space.
+// after the first. A failed command does not stop the others. Arguments must match plainArgument.
 func (c *Client) Batch(ctx context.Context, commands ...[]string) error {
 	if len(commands) == 0 {
 		return nil
 	}
 	var lines []string
 	for _, args := range commands {
-		if slices.ContainsFunc(args, func(arg string) bool { return strings.ContainsFunc(arg, unicode.IsSpace) }) {
-			return fmt.Errorf("invalid Ceph command %q: an argument contains white space", args)
+		if slices.ContainsFunc(args, func(arg string) bool { return !plainArgument.MatchString(arg) }) {
+			return fmt.Errorf("invalid Ceph command %q: an argument would need quoting", args)
 		}
 		lines = append(lines, strings.Join(args, " "))
 	}
@@ -109,6 +116,13 @@ func (c *Client) Batch(ctx context.Context, commands ...[]string) error {
 			return fmt.Errorf("%s: %s", command, strings.TrimSpace(line))
 		}
 	}
+	return err
+}
+
+// Python runs a script with the interpreter that has Ceph's Python bindings. The script's first two
+// arguments are the client's Conf and User.
+func (c *Client) Python(ctx context.Context, script string, args ...string) error {
+	_, _, err := run(ctx, child(ctx, "/usr/bin/python3", append([]string{"-I", "-c", script, c.Conf, c.User}, args...)), "python3")
 	return err
 }
 

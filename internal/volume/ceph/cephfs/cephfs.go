@@ -109,7 +109,25 @@ func (s Subvolume) Authorize(ctx context.Context) (path string, err error) {
 			return "", err
 		}
 	}
-	return info.Path, nil
+	return info.Path, s.protectLayout(ctx, info)
+}
+
+// setNamespace sets the RADOS namespace of a directory's parent. Ceph's programs have no such command.
+const setNamespace = `import os, sys, cephfs
+conf, user, name, path, namespace = sys.argv[1:]
+fs = cephfs.LibCephFS(conffile=conf, auth_id=user)
+fs.mount(filesystem_name=name)
+fs.setxattr(os.path.dirname(path), "ceph.dir.layout.pool_namespace", namespace.encode(), 0)
+fs.shutdown()`
+
+// protectLayout repeats the subvolume's namespace on its parent directory, which belongs to the subvolume
+// but is out of its clients' reach. The metadata server lets any writer remove the layout of the
+// subvolume's root. New files would then have no namespace, and no client could write to them.
+func (s Subvolume) protectLayout(ctx context.Context, l location) error {
+	if err := s.Client.Python(ctx, setNamespace, s.Client.FileSystem, l.Path, l.Namespace); err != nil {
+		return fmt.Errorf("protect the layout of subvolume %s: %w", subvolumeName(s.ShareID), err)
+	}
+	return nil
 }
 
 // Key returns the key of one of the subvolume's users.
