@@ -54,6 +54,7 @@ import (
 	"github.com/argon-cluster/argon/internal/rpc/backend"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
 	"github.com/argon-cluster/argon/internal/share/fileserver"
+	"github.com/argon-cluster/argon/internal/share/hostmount"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
@@ -84,6 +85,7 @@ type memberParts struct {
 	peers     *peer.Clients
 	mirror    *mirror.Store
 	rbd       *rbd.Store
+	mounts    *hostmount.Table
 	ports     *network.Ports
 	networks  *agentnetwork.Reconciler
 	closed    *publish.Closed
@@ -176,6 +178,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Stores: movable, Barrier: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
 		ShuttingDown: func() bool { return ctx.Err() != nil }, Log: s.Log,
 	})
+	m.mounts = &hostmount.Table{Dir: s.paths.serverMounts(), ProtectedFile: s.paths.mountPoints()}
 	var containerDriver hypervisor.Hypervisor
 	if s.runner != nil {
 		if containerDriver, m.containers, err = s.newContainers(m); err != nil {

@@ -11,7 +11,6 @@ import (
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/share/hostmount"
 )
 
 // This file constructs the components that run app instances.
@@ -39,7 +38,7 @@ func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *containe
 		return nil, nil, err
 	}
 	return containerdriver.New(containerdriver.Options{
-		Runner: s.runner, Engine: engine, ServerMounts: &hostmount.Table{Dir: s.paths.serverMounts()}, Log: s.Log,
+		Runner: s.runner, Engine: engine, ServerMounts: m.mounts, Log: s.Log,
 		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
 			return m.appImages.Unpacked(ctx, m.images, id)
 		},

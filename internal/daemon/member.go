@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
@@ -136,6 +137,9 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
 		m.apps.Run,
+		func(ctx context.Context) error {
+			return app.ReleaseMountPoints(ctx, m.view, m.serverID, m.mounts, s.Log)
+		},
 		s.newReporter(m).Run,
 		func(ctx context.Context) error {
 			return s.candidate().Run(ctx, m.view, func(ctx context.Context) error { return s.lead(ctx, m) })

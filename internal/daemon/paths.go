@@ -37,6 +37,7 @@ func (p paths) images() string       { return filepath.Join(p.dir, "images") }
 func (p paths) volumes() string      { return filepath.Join(p.dir, "volumes") }
 func (p paths) local() string        { return filepath.Join(p.volumes(), localDir) }
 func (p paths) serverMounts() string { return filepath.Join(p.runDir, "mounts") }
+func (p paths) mountPoints() string  { return filepath.Join(p.dir, "mount-points") }
 func (p paths) spool() string        { return filepath.Join(p.dir, "spool") }
 func (p paths) kernel() string       { return filepath.Join(p.dir, "kernel") }
 func (p paths) apps() string         { return filepath.Join(p.dir, "apps") }

@@ -2,10 +2,12 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -102,6 +104,7 @@ func TestCephShare(t *testing.T) {
 	}{
 		{"ownership", cephShare.checkOwnership},
 		{"coherence", cephShare.checkCoherence},
+		{"volume", cephShare.checkVolume},
 		{"machine", cephShare.checkMachine},
 		{"server mount", cephShare.checkServerMount},
 		{"independence", cephShare.checkIndependence},
@@ -133,6 +136,19 @@ func (c cephShare) checkCoherence() {
 	c.argon("app rm twice --force --yes")
 }
 
+// checkVolume checks that an app with a share unmounts its volume cleanly, so that unsynced writes survive.
+func (c cephShare) checkVolume() {
+	since := time.Now()
+	c.argon("app run both --image web --singleton --volume both:/v,size=64MiB,replicas=1 --share home:/data -- sh -c", "trap exit TERM; sleep 9999 & wait")
+	c.in("both", "echo unsynced >/v/file")
+	c.argon("app restart both")
+	c.in("both", "grep unsynced /v/file")
+	if forced := c.Events(c.S(1), "instance-stop-forced", since); len(forced) > 0 {
+		c.T.Errorf("the instance had to be killed: %v", forced)
+	}
+	c.argon("app rm both --force --yes")
+}
+
 func (c cephShare) checkMachine() {
 	c.argon("image import nfs", harness.NFSImage(c.T))
 	c.argon("machine create dev --image nfs --memory 160MiB --share home:/mnt/home")
@@ -155,10 +171,19 @@ func (c cephShare) checkServerMount() {
 	c.refuses("share rm home --yes", "server s1 at "+dir)
 	c.refuses("share unmount home "+dir, "are open")
 	must(c.T, f.Close())
+	c.argon("app stop", regexp.MustCompile(`mount-\w+`).FindString(c.argon("app ls")))
+	if _, err := os.Create(filepath.Join(dir, "local")); !errors.Is(err, os.ErrPermission) {
+		c.T.Errorf("writing to the mount point without the share: got %v, want a permission error", err)
+	}
 	c.argon("share unmount home", dir)
 	c.refuses("share mount home --on s1 "+filepath.Dir(dir), "not empty")
 	c.argon("share unmount home --on s1", filepath.Dir(dir))
-	must(c.T, os.Remove(dir))
+	c.awaitRemovable(dir)
+}
+
+// awaitRemovable waits until a former mount point is no longer immutable, and removes it.
+func (c cephShare) awaitRemovable(dir string) {
+	c.Eventually("the mount point can be removed", func() bool { return os.Remove(dir) == nil })
 }
 
 // checkIndependence checks that an app's mount needs neither the file server nor the daemon.
@@ -212,6 +237,7 @@ func (c cephShare) checkLayout() {
 	c.argon("share mount home", dir)
 	c.T.Logf("removing the layout: %v", syscall.Removexattr(dir, "ceph.dir.layout"))
 	c.argon("share unmount home", dir)
+	c.awaitRemovable(dir)
 	c.in("web", "echo data | dd of=/data/new conv=fsync")
 }
 

@@ -161,6 +161,11 @@ func TestStoreFailover(t *testing.T) {
 	c := newStoreTest(t, devcluster.Options{Servers: 3, Zones: true})
 	createCephStore(t, c.Cluster, "big", c.Servers()...)
 	c.succeeds("store show big", "3, one per zone")
+	c.ceph(c.via, "ceph osd pool create manual 1")
+	if got := c.ceph(c.via, "ceph osd pool get manual all"); !strings.Contains(got, "size: 3") || !strings.Contains(got, "argon-zone") {
+		t.Errorf("a pool that was created by hand lacks the store's redundancy:\n%s", got)
+	}
+	c.ceph(c.via, "ceph osd pool application enable manual rbd")
 	rewrite := c.openImage()
 	for _, fault := range []struct {
 		victim int

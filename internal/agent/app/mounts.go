@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,9 +17,11 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/cephclient"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
+	"github.com/argon-cluster/argon/internal/share/hostmount"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephfs"
 )
@@ -110,4 +113,30 @@ func prepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.C
 	}
 	a.Conf = cephcli.Config(&argonv1.CephConnection{Fsid: connection.GetFsid(), Monitors: strings.Join(resolved, ",")}, a.Key)
 	return a, nil
+}
+
+// ReleaseMountPoints releases each of a server's mount points once its share has been unmounted for
+// good. It runs until ctx is done.
+func ReleaseMountPoints(ctx context.Context, view *catalog.View, serverID string, table *hostmount.Table, log *slog.Logger) error {
+	for {
+		changed := view.ChangedAmong(catalog.KindApp)
+		err := table.Release(func(path string) bool { return hasServerMount(view.State(), serverID, path) })
+		if err != nil {
+			log.Warn("failed to release a share's mount point", "err", err)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func hasServerMount(st *catalog.State, serverID, path string) bool {
+	for g := range st.AppsEverywhere() {
+		if at := record.ServerMount(g.GetSpec().GetTemplate()); at.GetServerId() == serverID && at.GetPath() == path {
+			return g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED
+		}
+	}
+	return false
 }

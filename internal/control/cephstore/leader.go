@@ -202,6 +202,6 @@ func (m *manager) announce(s *argonv1.Store, old, next *argonv1.StoreStatus) {
 		m.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-"+health, "is "+health+": "+next.GetDetail())
 	}
 	if next.GetFull() && !old.GetFull() {
-		m.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-full", "is full: writes wait for free space")
+		m.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-full", "is full: writes to volumes wait for free space, and writes to shares can fail")
 	}
 }

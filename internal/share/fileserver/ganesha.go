@@ -101,7 +101,8 @@ func ganeshaPrefix(p netip.Prefix) string {
 
 // In configTemplate, PrivilegedPort keeps a client's ordinary users from claiming another user's
 // ID. Disabling NLM lets the grace period end early. The silenced log components only complain
-// that D-Bus, Kerberos and rpcbind are missing.
+// that D-Bus, Kerberos and rpcbind are missing. Ganesha 6 does not start without Chunks_LWMark and
+// Allow_Set_Io_Flusher_Fail, and Ganesha 4 ignores both.
 const configTemplate = `NFS_CORE_PARAM {
 	NFS_Port = %d;
 	Plugins_Dir = "%s";
@@ -111,6 +112,7 @@ const configTemplate = `NFS_CORE_PARAM {
 	Enable_UDP = false;
 	Clustered = false;
 	RPC_Ioq_ThrdMax = 64;
+	Allow_Set_Io_Flusher_Fail = true;
 }
 NFSV4 {
 	Minor_Versions = 1, 2;
@@ -122,7 +124,7 @@ NFSV4 {
 	UseGetpwnam = true;
 }
 NFS_KRB5 { Active_krb5 = false; }
-MDCACHE { Entries_HWMark = %d; Chunks_HWMark = 500; LRU_Run_Interval = 10; %s }
+MDCACHE { Entries_HWMark = %d; Chunks_HWMark = 500; Chunks_LWMark = 500; LRU_Run_Interval = 10; %s }
 LOG { Components { STATE = EVENT; DBUS = FATAL; NFS_CB = FATAL; TIRPC = FATAL; DISPATCH = FATAL; } }
 EXPORT {
 	Export_Id = 1;
@@ -174,7 +176,8 @@ func startGanesha(output io.Writer) (*ganesha, error) {
 }
 
 // noise matches the log lines that Ganesha writes at every start or reload, regardless of the level.
-var noise = regexp.MustCompile(` :LOG :NULL :|gssd_refresh_krb5_machine_credential|Missing RADOS URLs`)
+var noise = regexp.MustCompile(` :LOG :NULL :|gssd_refresh_krb5_machine_credential|Missing RADOS URLs|` +
+	`DIRECTORY_SERVICES|PR_SET_IO_FLUSHER due to EPERM|Unknown parameter \((Chunks_LWMark|Allow_Set_Io_Flusher_Fail)\)`)
 
 // copyLog copies Ganesha's log to w, without noise, until r ends.
 func copyLog(w io.Writer, r io.Reader) {

@@ -25,6 +25,8 @@ import (
 type Table struct {
 	// Dir is the directory for the records.
 	Dir string
+	// ProtectedFile lists the mount points that are immutable. It must survive a reboot.
+	ProtectedFile string
 
 	mu sync.Mutex
 }
@@ -81,6 +83,9 @@ func (t *Table) attach(id string, pid int, source, path string) error {
 	defer unix.Close(tree)
 	data, err := json.Marshal(entry{Path: path, Device: device})
 	if err := errors.Join(err, os.MkdirAll(t.Dir, 0o700), renameio.WriteFile(filepath.Join(t.Dir, id), data, 0o600)); err != nil {
+		return err
+	}
+	if err := t.protect(target, path); err != nil {
 		return err
 	}
 	return unix.MoveMount(tree, "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)

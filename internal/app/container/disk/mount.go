@@ -180,12 +180,21 @@ func run(program string, args []string) error {
 
 // Close flushes and unmounts the volume.
 func (d *Disk) Close() error {
-	err := unix.Unmount(d.opts.At, 0)
+	// Unmounting flushes nothing if another mount of the file system remains.
+	err := errors.Join(syncFileSystem(d.opts.At), unix.Unmount(d.opts.At, 0))
 	if err != nil {
 		err = fmt.Errorf("unmount volume %s: %w", d.opts.Source, err)
 	}
 	d.stop()
 	return err
+}
+
+func syncFileSystem(dir string) error {
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Syncfs(int(f.Fd())), f.Close())
 }
 
 func (d *Disk) stop() {

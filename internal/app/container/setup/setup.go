@@ -125,6 +125,11 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 	if err := setupNamespaces(); err != nil {
 		return nil, nil, err
 	}
+	if len(k.spec.Shares) > 0 {
+		if err := protectDevices(); err != nil {
+			return nil, nil, err
+		}
+	}
 	ns, err := newUserNamespace(k.users)
 	if err != nil {
 		return nil, nil, err

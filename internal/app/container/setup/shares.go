@@ -20,12 +20,6 @@ const shareTimeout = 15 * time.Second
 
 // placeShares mounts the container's shares at staging paths from which runc can bind them.
 func (k *creator) placeShares(all *mounts) error {
-	if len(k.spec.Shares) == 0 {
-		return nil
-	}
-	if err := protectDevices(); err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), shareTimeout)
 	defer cancel()
 	for i, m := range k.spec.Shares {
@@ -56,6 +50,9 @@ func (k *creator) mountShare(ctx context.Context, all *mounts, m share.Mount, di
 // protectDevices covers /dev with a read-only copy. The root user of a container with shares owns
 // the host's device nodes, which runc binds into the container. On a read-only mount the devices
 // still work, but their owner and mode cannot be changed.
+//
+// The copy includes runc.Dir, so no volume may be mounted yet. Its hidden original could never be
+// unmounted, and its cached writes would be lost.
 func protectDevices() error {
 	tree, err := unix.OpenTree(unix.AT_FDCWD, "/dev", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 	if err == nil {

@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -29,6 +30,9 @@ func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.S
 	}
 	for i := range st.Images.Values() {
 		t.addImage(i)
+	}
+	if s := cephrecord.DeployedStore(st); s.GetDeployment().GetCreated() {
+		t.addStore(s)
 	}
 	if reserve.GetMoreUnknown() {
 		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN, "the cluster is too large to check capacity for more")
@@ -102,6 +106,33 @@ func (t *tolerance) addVolume(v *argonv1.Volume) {
 	}
 	up := t.require(servers, 1)
 	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "volume %s is in sync on %s", v.GetMeta().GetName(), english.Plural(up, "server", ""))
+}
+
+// addStore adds the monitors and the replicas of the deployed Ceph store. It assumes that any set of
+// servers shares some placement group.
+func (t *tolerance) addStore(s *argonv1.Store) {
+	d, name := s.GetDeployment(), s.GetMeta().GetName()
+	var monitors []string
+	for _, m := range d.GetMonitors() {
+		monitors = append(monitors, m.GetServerId())
+	}
+	t.addQuorum(monitors, "monitors of store "+name)
+	servers, failed, zones := map[string]bool{}, map[string]bool{}, map[string]bool{}
+	for _, disk := range d.GetDisks() {
+		if id := disk.GetServerId(); disk.GetPhase() == cephrecord.OSDActive || disk.GetPhase() == cephrecord.OSDDraining {
+			servers[id], zones[outerZone(t.st.Servers.Get(id))] = true, true
+			if s.GetStatus().GetRedundancyReduced() && (!disk.GetUp() || !placement.Alive(t.st, id)) {
+				failed[id] = true
+			}
+		}
+	}
+	replicas := int(d.GetReplicas())
+	spare := replicas / 2      // Ceph's min_size is size - size/2.
+	if len(zones) < replicas { // One zone can hold several replicas.
+		t.require(slices.Collect(maps.Keys(servers)), len(servers)-spare)
+	}
+	t.lower(spare-len(failed), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS,
+		"store %s has %d of %d replicas, %d needed", name, max(0, replicas-len(failed)), replicas, replicas-spare)
 }
 
 func (t *tolerance) addImage(i *argonv1.Image) {

@@ -48,6 +48,8 @@ func planSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShare
 		return nil, ops.Errorf(ops.ReasonNotFound, "share %s: unknown store %q (want %s or the name of a Ceph store)", name, storeName, mirrorStore)
 	case store.GetRemoving():
 		return nil, ops.Errorf(ops.ReasonBeingRemoved, "share %s: store %s is being removed", name, storeName)
+	case store.GetStatus().GetFull():
+		return nil, ops.Errorf(ops.ReasonNoCapacity, "share %s: store %s is full: add disks, or remove volumes, shares or snapshots", name, storeName)
 	case store.GetCeph().GetFileSystem() == "":
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "share %s: store %s has no CephFS file system", name, storeName)
 	case catalog.Named(&st.Volumes, shares.RecoveryVolumeName(name)) != nil:

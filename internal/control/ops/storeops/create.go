@@ -112,7 +112,11 @@ func checkPortsFree(st *catalog.State, store string) error {
 // checkPoolUnused returns an error if another store depends on the same pool or daemons.
 func checkPoolUnused(st *catalog.State, s *argonv1.Store) error {
 	for other := range st.Stores.Values() {
-		if c := other.GetCeph(); c.GetFsid() == s.GetCeph().GetFsid() && (c.GetPool() == s.GetCeph().GetPool() || other.GetDeployment() != nil) {
+		switch c := other.GetCeph(); {
+		case c.GetFsid() != s.GetCeph().GetFsid():
+		case other.GetDeployment() != nil:
+			return ops.Errorf(ops.ReasonInUse, "%s: this Ceph cluster is the deployed store %s, and cannot be added again", subject(s.GetMeta().GetName()), other.GetMeta().GetName())
+		case c.GetPool() == s.GetCeph().GetPool():
 			return ops.Errorf(ops.ReasonInUse, "%s: pool %s already belongs to store %s", subject(s.GetMeta().GetName()), s.GetCeph().GetPool(), other.GetMeta().GetName())
 		}
 	}

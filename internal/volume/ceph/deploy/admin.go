@@ -112,6 +112,12 @@ func (a Admin) SetLayout(ctx context.Context, l Layout) error {
 	if err := a.JSON(ctx, &rule, "ceph", "osd", "crush", "rule", "dump", l.rule()); err != nil {
 		return err
 	}
+	err := a.Batch(ctx, // The defaults apply to the pools that a manager or an administrator creates later.
+		[]string{"config", "set", "global", "osd_pool_default_size", strconv.Itoa(int(l.Replicas))},
+		[]string{"config", "set", "global", "osd_pool_default_crush_rule", strconv.Itoa(rule.ID)})
+	if err != nil {
+		return err
+	}
 	if err := a.JSON(ctx, &pools, "ceph", "osd", "pool", "ls", "detail"); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 
@@ -80,7 +81,16 @@ crash_dir = %s/crash
 crush_location = %s
 mgr_module_path = %s
 %s`, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, cephrecord.FirstDaemonPort, cephrecord.LastDaemonPort, n.RunDir, n.Dir,
-		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath, fixedOptions)
+		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath, classDirOption()+fixedOptions)
+}
+
+// classDirOption returns the line that locates the OSDs' plugins, which RBD needs, or "" to keep the
+// default. Debian 13's default is a relative path.
+func classDirOption() string {
+	if found, _ := filepath.Glob("/usr/lib/*/rados-classes"); len(found) == 1 {
+		return "osd_class_dir = " + found[0] + "\n"
+	}
+	return ""
 }
 
 const fixedOptions = `admin_socket = $run_dir/$name.asok
@@ -101,9 +111,6 @@ ms_bind_msgr1 = false
 
 # An evicted CephFS client stays blocklisted for ten years, like a fenced RBD client.
 mon_osd_blocklist_default_expire = 315360000
-
-# The manager creates its own pool with this size. Argon then sets the size of every pool.
-osd_pool_default_size = 1
 
 # The monitors notice a lost member after two leases, and then hold an election. The defaults add up
 # to 15 s, during which no OSD can be marked down and no client can be blocklisted.
