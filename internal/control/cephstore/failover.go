@@ -19,7 +19,7 @@ type LossReports struct {
 	reported atomic.Pointer[map[string]time.Time]
 }
 
-// Pending reports whether Ceph has yet to be told that a daemon was lost with its server.
+// Pending reports whether a lost server has Ceph daemons that have not been marked down yet.
 func (r *LossReports) Pending(s *argonv1.Store, lost map[string]time.Time) bool {
 	return len(r.due(s, lost)) > 0
 }

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -562,6 +563,28 @@ func TestCephMemoryIsAllocated(t *testing.T) {
 		_, recomputed := changed[name]
 		if got := Allocated(f.now(), name).GetMemoryBytes(); got != memory || recomputed != (memory > 0) {
 			t.Errorf("server %s: allocated %d bytes, want %d; recomputed: %t", name, got, memory, recomputed)
+		}
+	}
+}
+
+func TestMissingShareSoftware(t *testing.T) {
+	for want, tt := range map[string]struct {
+		demand Demand
+		needs  argonv1.Capability
+	}{
+		"nfs-ganesha-vfs":  {Demand{NFSServer: true}, record.CapNFSServer},
+		"nfs-ganesha-ceph": {Demand{CephFSGateway: true}, record.CapCephFSGateway},
+		"ceph-fuse":        {Demand{CephFSClient: true}, record.CapCephFSClient},
+		"module nfsv4":     {Demand{NFSClient: true}, record.CapNFSClient},
+	} {
+		f := newFixture()
+		f.server("a", "")
+		if _, err := Place(f.now(), tt.demand); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error that names %s", err, want)
+		}
+		record.SetCapability(f.server("b", ""), tt.needs, true)
+		if got, err := Place(f.now(), tt.demand); got != "b" {
+			t.Errorf("with %s on server b: got %q, %v", want, got, err)
 		}
 	}
 }

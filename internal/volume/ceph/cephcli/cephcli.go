@@ -38,8 +38,20 @@ type Client struct {
 	Pool, FileSystem string
 }
 
+// FailoverOptions holds the ceph.conf options that make a client or a daemon notice a lost server.
+const FailoverOptions = `# Leave a silent monitor as quickly as the other monitors do.
+mon_client_hunt_interval = 1
+mon_client_ping_interval = 1
+mon_client_ping_timeout = 3
+
+# A client learns that a silent OSD is down only by requesting a new OSD map, which by default it does
+# after waiting for 10 to 15 s. This timeout does not fail the request.
+objecter_timeout = 0.5
+objecter_tick_interval = 0.5
+`
+
 // Config returns the content of a ceph.conf for a client. A client contacts all monitors at once,
-// and leaves a silent monitor quickly, because its server may have failed.
+// because the server of any one may have failed.
 func Config(c *argonv1.CephConnection, key string) []byte {
 	return fmt.Appendf(nil, `[global]
 fsid = %s
@@ -50,10 +62,7 @@ log_file = ""
 admin_socket = ""
 client_mount_timeout = 10
 mon_client_hunt_parallel = 5
-mon_client_hunt_interval = 1
-mon_client_ping_interval = 1
-mon_client_ping_timeout = 3
-`, c.GetFsid(), c.GetMonitors(), key)
+%s`, c.GetFsid(), c.GetMonitors(), key, FailoverOptions)
 }
 
 // New writes a client configuration that only its owner can read to path, and returns a Client that
@@ -122,7 +131,13 @@ func (c *Client) Batch(ctx context.Context, commands ...[]string) error {
 // Python runs a script with the interpreter that has Ceph's Python bindings. The script's first two
 // arguments are the client's Conf and User.
 func (c *Client) Python(ctx context.Context, script string, args ...string) error {
-	_, _, err := run(ctx, child(ctx, "/usr/bin/python3", append([]string{"-I", "-c", script, c.Conf, c.User}, args...)), "python3")
+	return Exec(ctx, append([]string{"/usr/bin/python3", "-I", "-c", script, c.Conf, c.User}, args...)...)
+}
+
+// Exec runs a program that takes no client options. The program dies with this process, so it never
+// overlaps with an attempt after a restart.
+func Exec(ctx context.Context, command ...string) error {
+	_, _, err := run(ctx, child(ctx, command[0], command[1:]), command[0])
 	return err
 }
 

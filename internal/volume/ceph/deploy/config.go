@@ -18,6 +18,7 @@ import (
 	"strings"
 
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
 
 // The names that a deployed cluster uses.
@@ -81,7 +82,7 @@ crash_dir = %s/crash
 crush_location = %s
 mgr_module_path = %s
 %s`, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, cephrecord.FirstDaemonPort, cephrecord.LastDaemonPort, n.RunDir, n.Dir,
-		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath, classDirOption()+fixedOptions)
+		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath, classDirOption()+cephcli.FailoverOptions+fixedOptions)
 }
 
 // classDirOption returns the line that locates the OSDs' plugins, which RBD needs, or "" to keep the
@@ -118,10 +119,7 @@ mon_lease = 1.5
 mon_election_timeout = 1
 paxos_propose_interval = 0.1
 
-# Daemons leave a silent monitor as quickly as the other monitors do.
-mon_client_ping_interval = 1
-mon_client_ping_timeout = 3
-mon_client_hunt_interval = 1
+# Daemons do not back off while they search for a monitor.
 mon_client_hunt_interval_max_multiple = 1
 
 # Peering waits for the read leases of a lost OSD. This ratio shortens them from 16 s to 4 s.

@@ -156,7 +156,7 @@ func (n Node) PrepareOSD(ctx context.Context, c *cephcli.Client, disk Disk) erro
 		if err := os.Symlink(disk.Path, n.path(d, "block")); err != nil {
 			return err
 		}
-		return run(ctx, n.command(d, "--mkfs", "--osd-uuid", disk.UUID, "--no-mon-config")...)
+		return cephcli.Exec(ctx, n.command(d, "--mkfs", "--osd-uuid", disk.UUID, "--no-mon-config")...)
 	})
 }
 

@@ -7,11 +7,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
-	"syscall"
 
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
@@ -155,7 +152,7 @@ func (n Node) Bootstrap(ctx context.Context, name, key string) error {
 		for _, kind := range []string{Mon, Mgr, MDS, OSD} {
 			keyring = fmt.Appendf(keyring, "caps %s = \"allow *\"\n", kind)
 		}
-		return keyring, run(ctx, "monmaptool", "--conf", n.conf(), "--create", "--fsid", n.FSID, "--addv", name, MonHost(n.Address), monmap)
+		return keyring, cephcli.Exec(ctx, "monmaptool", "--conf", n.conf(), "--create", "--fsid", n.FSID, "--addv", name, MonHost(n.Address), monmap)
 	})
 }
 
@@ -188,7 +185,7 @@ func (n Node) prepareMonitor(ctx context.Context, name string, seed func(monmap 
 		if err := os.WriteFile(keyring, keys, 0o600); err != nil {
 			return err
 		}
-		return run(ctx, n.command(d, "--mkfs", "--monmap", monmap, "--keyring", keyring)...)
+		return cephcli.Exec(ctx, n.command(d, "--mkfs", "--monmap", monmap, "--keyring", keyring)...)
 	})
 }
 
@@ -212,17 +209,4 @@ func (n Node) createKey(ctx context.Context, c *cephcli.Client, d Daemon, caps .
 		return err
 	}
 	return n.write(d, "keyring", keyring)
-}
-
-// run runs a program to completion. The program dies with this process, so it never overlaps with the
-// next attempt.
-func run(ctx context.Context, command ...string) error {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", command[0], err, cephcli.LastLine(out))
-	}
-	return nil
 }
