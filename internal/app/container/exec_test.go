@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -153,12 +154,12 @@ func TestAttach(t *testing.T) {
 	eventually(t, "the process has a terminal", func() bool { return strings.Contains(h.log(t, "a"), "out /dev/") })
 	type attached struct {
 		in   *io.PipeWriter
-		out  *strings.Builder
+		out  *syncBuffer
 		exit chan container.Exit
 	}
 	attach := func(ctx context.Context) attached {
 		typed, in := io.Pipe()
-		a := attached{in, &strings.Builder{}, make(chan container.Exit, 1)}
+		a := attached{in, &syncBuffer{}, make(chan container.Exit, 1)}
 		go func() {
 			exit, _ := c.Exec(ctx, container.ExecOptions{Stdin: typed, Stdout: a.out, Terminal: make(chan container.Size)})
 			a.exit <- exit
@@ -169,17 +170,36 @@ func TestAttach(t *testing.T) {
 	first, second := attach(ctx), attach(t.Context())
 	fmt.Fprintln(first.in, "one")
 	eventually(t, "the process receives input", func() bool { return strings.Contains(h.log(t, "a"), "out got one") })
+	eventually(t, "the first client receives output", func() bool { return strings.Contains(first.out.String(), "got one") })
 	leave()
 	<-first.exit
 	fmt.Fprintln(second.in, "end")
 	if exit := <-second.exit; exit.Code != 4 {
 		t.Errorf("got exit %+v, want code 4", exit)
 	}
-	if !strings.Contains(first.out.String(), "got one") || !strings.Contains(second.out.String(), "got end") {
-		t.Errorf("attached clients got output %q and %q", first.out, second.out)
+	if !strings.Contains(second.out.String(), "got end") {
+		t.Errorf("the second client got output %q", second.out)
 	}
 	other := shell("sleep 60")
 	if _, err := h.run(t, other).Exec(t.Context(), container.ExecOptions{}); err == nil || !strings.Contains(err.Error(), "without a terminal") {
 		t.Errorf("attach without a terminal: unexpected error %v", err)
 	}
+}
+
+// syncBuffer collects output that a test reads while it is being written.
+type syncBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
 }
