@@ -55,7 +55,7 @@ func TestPersistRecords(t *testing.T) {
 
 func TestOneClientCannotDisplaceRecords(t *testing.T) {
 	const idBytes = 2000
-	record := func(address string, id int) string { return fmt.Sprintf("%s-(%d:%0[2]*[3]d)", address, idBytes, id) }
+	record := func(address string, id int) string { return fmt.Sprintf("%s-(%d:%-[2]*[3]d)", address, idBytes, id) }
 	names := []string{record("192.0.2.9", 0)}
 	for id := range slotBytes / idBytes {
 		names = append(names, record("192.0.2.1", id))
