@@ -1,6 +1,8 @@
 package e2e_test
 
 import (
+	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,6 +30,12 @@ func TestCephShareFailover(t *testing.T) {
 		c.loseServer(fault, ledger)
 	}
 	checkLedger(t, []*ledgerRun{ledger})
+	if !slices.ContainsFunc(c.Servers(), func(s *devcluster.Server) bool {
+		log, _ := os.ReadFile(s.LogPath())
+		return strings.Contains(string(log), "evicting a CephFS client")
+	}) {
+		t.Error("no server evicted the lost clients")
+	}
 }
 
 // loseServer injects a fault into the file server's server, and repairs the server afterwards.
