@@ -33,6 +33,9 @@ CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fak
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph-mds=ceph-mds ceph=ceph-common rbd=ceph-common \
 	ceph-fuse=ceph-fuse /usr/lib/x86_64-linux-gnu/ganesha/libfsalceph.so=nfs-ganesha-ceph /usr/share/doc/busybox-static=busybox-static \
 	/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so=qemu-block-extra
+EMULATOR_NEEDS := qemu-system-aarch64=qemu-system-arm qemu-system-ppc64=qemu-system-ppc qemu-system-sparc64=qemu-system-sparc \
+	qemu-system-hppa=qemu-system-misc qemu-system-s390x=qemu-system-s390x qemu-system-riscv64=qemu-system-riscv64 \
+	/usr/share/AAVMF/AAVMF_CODE.fd=qemu-efi-aarch64 /usr/lib/u-boot/qemu-riscv64_smode/uboot.elf=u-boot-qemu
 
 # The compiler and the linters use less CPU time with a larger heap. Tests keep Go's defaults.
 build within build-race lint proto-check generate: export GOGC := 400
@@ -52,8 +55,17 @@ within: ## Build the helper binaries embedded in argon
 	$(GO) build -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
 
 .PHONY: deb
-deb: build ## Build bin/argon.deb (binary, systemd unit, sysctl settings, completion, man pages)
-	@scripts/deb.sh '$(VERSION)' bin/argon.deb
+deb: deb-amd64 deb-arm64 ## Build bin/argon_amd64.deb and bin/argon_arm64.deb
+
+deb-%: build cross-%
+	@scripts/deb.sh '$(VERSION)' $*
+
+# cross-ARCH builds build/ARCH/argon. An overlay replaces the embedded helpers, which are for this host.
+cross-%: within
+	GOARCH=$* $(GO) build -ldflags '-s -w' -o build/$*/ ./cmd/shim ./cmd/setup ./cmd/guestinit
+	@printf '{"Replace": {"%s": "%s", "%s": "%s", "%s": "%s"}}' internal/image/bootdisk/program build/$*/guestinit \
+		$(foreach h,shim setup,internal/app/container/helpers/$h build/$*/$h) >build/$*/overlay.json
+	GOARCH=$* $(GO) build -overlay build/$*/overlay.json -tags within -ldflags '$(LDFLAGS)' -o build/$*/argon ./cmd/argon
 
 .PHONY: demo
 demo: needs-demo build $(DEMO_GUEST) $(PROGRAM) ## Run machines, apps and a share on three servers, then kill a server to show failover
@@ -70,6 +82,10 @@ needs-test:
 .PHONY: needs-ci
 needs-ci:
 	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS) $(CI_NEEDS) $(CEPH_NEEDS)
+
+.PHONY: needs-long
+needs-long: needs-ci
+	@scripts/need.sh $(EMULATOR_NEEDS)
 
 .PHONY: needs-ceph
 needs-ceph: ## Install Ceph and nbdkit, the optional baselines for make bench
@@ -120,11 +136,11 @@ test-e2e: needs-ci build $(GUEST) ## Run the end-to-end tests not covered by tes
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
 .PHONY: test-long
-test-long: needs-ci build $(GUEST) test-race ## Run race, soak, installer and nested-server tests, and 2,000 simulation seeds
+test-long: needs-long build $(GUEST) test-race ## Run race, soak, installer and nested-server tests, and 2,000 simulation seeds
 	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
 	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
 	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)
-	$(E2E) -timeout 240m -tier long | $(REPORT)
+	$(E2E) -timeout 360m -tier long | $(REPORT)
 
 .PHONY: test-lag
 test-lag: needs-ci build $(GUEST) ## Run the tests with delayed catalog views on every server to expose races

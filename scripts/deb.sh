@@ -1,10 +1,12 @@
 #!/bin/bash
-# Builds a reproducible Debian package of bin/argon.
+# Builds a reproducible Debian package of build/ARCH/argon, as bin/argon_ARCH.deb.
 #
-#   scripts/deb.sh VERSION FILE.deb
+#   scripts/deb.sh VERSION amd64|arm64
 set -euo pipefail
 cd "$(dirname "$0")/.."
-version=$1 file=$2
+version=$1 arch=$2 file=bin/argon_$2.deb
+qemu=qemu-system-x86
+[[ $arch != arm64 ]] || qemu='qemu-system-arm, qemu-efi-aarch64'
 case $version in
 v[0-9]*) version=${version#v} ;;
 [0-9]*.*) ;;
@@ -18,7 +20,7 @@ root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 chmod 755 "$root"
 umask 022
-install -D -m 755 bin/argon "$root/usr/bin/argon"
+install -D -m 755 "build/$arch/argon" "$root/usr/bin/argon"
 mkdir -p "$root/lib/systemd/system" "$root/usr/share/bash-completion/completions"
 sed 's|/usr/local/bin/argon|/usr/bin/argon|' internal/host/install/argon.service >"$root/lib/systemd/system/argon.service"
 bin/argon completion bash >"$root/usr/share/bash-completion/completions/argon"
@@ -30,12 +32,12 @@ mkdir "$root/DEBIAN"
 cat >"$root/DEBIAN/control" <<-CONTROL
 	Package: argon
 	Version: $version
-	Architecture: $(dpkg --print-architecture)
+	Architecture: $arch
 	Maintainer: The Argon authors <argon@localhost>
 	Section: admin
 	Priority: optional
 	Depends: iproute2
-	Recommends: qemu-system-x86, qemu-utils, runc, e2fsprogs, xfsprogs
+	Recommends: $qemu, qemu-utils, runc, e2fsprogs, xfsprogs
 	Suggests: nfs-ganesha-vfs
 	Suggests: grub-common, ovmf, smartmontools, swtpm
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)

@@ -35,6 +35,8 @@ type Options struct {
 	Networks machine.Networks
 	Dirs     machine.Dirs
 	Seeds    machine.Seeds
+	// ImagePath returns the path of this server's copy of an image.
+	ImagePath func(id string) string
 	// Hypervisors holds the drivers that run this server's workloads.
 	Hypervisors hypervisor.Registry
 	Transport   machine.Transport
@@ -89,7 +91,7 @@ func New(o Options) *Agent {
 	a.volumes = volume.New(env, a.jobs, o.Volumes)
 	a.machines = machine.New(env, a.jobs, machine.Options{
 		Volumes: a.volumes, Ports: o.Ports, Networks: o.Networks, Dirs: o.Dirs, Seeds: o.Seeds,
-		Hypervisors: o.Hypervisors, Transport: o.Transport, StartLimit: o.StartLimit,
+		ImagePath: o.ImagePath, Hypervisors: o.Hypervisors, Transport: o.Transport, StartLimit: o.StartLimit,
 	})
 	a.shutdown = shutdown.New(env, a.machines, o.Identity)
 	return a

@@ -13,7 +13,7 @@ import (
 // hook.
 type fakeNetworks struct{ *host }
 
-func (fakeNetworks) Plug(*argonv1.Machine, *argonv1.NetworkInterface) (hypervisor.Network, error) {
+func (fakeNetworks) Plug(*argonv1.Machine, *argonv1.NetworkInterface, hypervisor.NetworkKind) (hypervisor.Network, error) {
 	return hypervisor.Network{}, errors.New("no networks in this test")
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file defines links, the secondary indexes that let a State answer queries without scanning
@@ -459,4 +460,18 @@ func Named[T any](r *Records[T], name string) T {
 	}
 	var none T
 	return none
+}
+
+// ImagesToRun returns the IDs of the images that a server needs in order to run a workload: the
+// image of a container, or the kernel and the initrd of a machine.
+func (st *State) ImagesToRun(m *argonv1.Machine) (ids []string) {
+	if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
+		ids = append(ids, id)
+	}
+	for _, name := range record.BootImages(m) {
+		if i := Named(&st.Images, name); i != nil {
+			ids = append(ids, i.GetMeta().GetId())
+		}
+	}
+	return ids
 }

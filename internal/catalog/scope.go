@@ -115,7 +115,9 @@ func (c serverScope) machine(m *argonv1.Machine) {
 	for _, volumeID := range m.GetSpec().GetVolumeIds() {
 		c.volume(volumeID)
 	}
-	c.image(m.GetSpec().GetContainer().GetImageId())
+	for _, imageID := range c.st.ImagesToRun(m) {
+		c.image(imageID)
+	}
 	if m.GetSpec().GetContainer().GetBus() { // a bus has an account for every app
 		c.links[anyApp] = struct{}{}
 		for id := range c.st.Apps.All() {

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/host"
 )
 
 // Init creates a new cluster with this server as its first member, and leaves the server running.
@@ -140,7 +141,7 @@ func (m *Member) newServer(address, name, zone string, witness bool) *argonv1.Se
 		Address: address,
 		ApiPort: uint32(m.opts.Ports.API), DataPort: uint32(m.opts.Ports.Data),
 		PeerPort: uint32(m.opts.Ports.Peer), EtcdPort: uint32(m.opts.Ports.Etcd),
-		Zone: zone, Witness: witness,
+		Zone: zone, Witness: witness, Architecture: host.Architecture(),
 		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT,
 		Capacity:  m.opts.Capacity, Version: m.opts.Version, HostAddresses: m.opts.HostAddresses(),
 	}

@@ -92,8 +92,9 @@ type memberParts struct {
 	// guestPorts holds the local addresses behind the published ports.
 	guestPorts *publish.Guests
 	// transport transfers guest state to other servers.
-	transport *transport.Transport
-	agent     *agent.Agent
+	transport   *transport.Transport
+	agent       *agent.Agent
+	hypervisors hypervisor.Registry
 	// containers runs app instances. It is nil if this server runs none.
 	containers *container.Engine
 	apps       *app.Services
@@ -185,6 +186,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 			return nil, errors.Join(err, m.replicas.Close())
 		}
 	}
+	m.hypervisors = hypervisor.NewRegistry(s.Hypervisor, s.xen, containerDriver)
 	m.transport = s.newTransport(m)
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
@@ -198,7 +200,8 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Networks:    m.networks,
 		Dirs:        s.paths.guestDirs(),
 		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve, State: m.view.State},
-		Hypervisors: hypervisor.NewRegistry(s.Hypervisor, containerDriver),
+		ImagePath:   m.images.Path,
+		Hypervisors: m.hypervisors,
 		Transport:   m.transport,
 		Passed:      s.metrics.Passed, StartLimit: s.StartLimit,
 		Now: time.Now, Log: s.Log,
@@ -282,7 +285,7 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 				Bridges: m.networks.Bridges(),
 				Nics:    m.networks.NICs(), Encryption: m.networks.Encryption(),
 				HostAddresses: agentnetwork.HostAddresses(s.Log),
-				BusyPercent:   busy, CpuLevel: processor, CpuName: cpuName,
+				BusyPercent:   busy, CpuLevel: processor, CpuName: cpuName, Architecture: host.Architecture(),
 			}
 			record.SetCapability(observed, record.CapNetworks, m.networks.Supported())
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
@@ -294,6 +297,9 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 			record.SetCapability(observed, record.CapCephFSGateway, fileserver.CephAvailable())
 			record.SetCapability(observed, record.CapNFSServer, fileserver.Available())
 			record.SetCapability(observed, record.CapNFSClient, hasNFSClient())
+			if err == nil {
+				err = m.hypervisors.Advertise(observed)
+			}
 			return observed, errors.Join(err, busyErr)
 		},
 		PortsChanged: m.closed.Changed(), SpaceChanged: s.ballast.Changed(), Log: s.Log,

@@ -47,6 +47,8 @@ type Options struct {
 	Version string
 	// Hypervisor runs guests.
 	Hypervisor hypervisor.Hypervisor
+	// xen is the driver for Xen domains, or nil.
+	xen hypervisor.Hypervisor
 	// Supervisor freezes the guests if the server's lease is not renewed in time.
 	Supervisor Supervisor
 	// StopTimeout is how long a graceful stop waits for machines to migrate or shut down. Zero

@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
+	"github.com/argon-cluster/argon/internal/hypervisor/xen"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
 )
@@ -65,6 +66,12 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 		o.Log.Warn("outbound network access is disabled for guests because the host's loopback addresses cannot be blocked: " + o.NoOutboundReason)
 	}
 	instances, machines := proc.Split(g, app.ProcessPrefix)
+	domains, machines := proc.Split(machines, xen.ProcessPrefix)
+	closeXen, err := o.openXen(ctx, p, domains)
+	if err != nil {
+		return err
+	}
+	defer closeXen()
 	driver := qemu.New(qemu.Options{
 		Binary: qemuBinary, Runner: o.users.Runner(machines, machine.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
 		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoOutbound: o.NoOutboundReason != "", Log: o.Log,
@@ -84,6 +91,26 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 		err = errors.Join(err, cause)
 	}
 	return err
+}
+
+// openXen sets o.xen if the server is a usable Xen dom0. A server without the driver still stores
+// data and votes, so a failure is fatal only if domains are running.
+func (o *Options) openXen(ctx context.Context, p paths, runner proc.Runner) (closeDriver func(), err error) {
+	if !xen.IsDom0() {
+		return func() {}, nil
+	}
+	driver, err := xen.New(ctx, xen.Options{
+		Runner: runner, RunnerPID: os.Getppid(), Shim: []string{"/proc/self/exe", "xen-shim"}, Dir: p.machine, SpoolDir: p.spool(), Log: o.Log,
+	})
+	if err == nil {
+		o.xen = driver
+		return driver.Close, nil
+	}
+	if running, listErr := runner.List(ctx); len(running) > 0 || listErr != nil {
+		return nil, fmt.Errorf("connect to Xen: %w", err)
+	}
+	o.Log.Error("this server cannot run Xen domains", "err", err)
+	return func() {}, nil
 }
 
 // cancelWhen starts a goroutine that calls cancel when the lost channel is closed. The returned
@@ -138,5 +165,5 @@ func (o *Options) clusterPorts(withCeph bool) loopback.Ports {
 
 // identifyGuest returns the machine and the epoch of one of the supervisor's processes.
 func identifyGuest(processID string) (machineID string, epoch uint64, ok bool) {
-	return machine.ParseGuestID(strings.TrimPrefix(processID, app.ProcessPrefix))
+	return machine.ParseGuestID(strings.TrimPrefix(strings.TrimPrefix(processID, app.ProcessPrefix), xen.ProcessPrefix))
 }

@@ -1,8 +1,8 @@
 // Package hypervisor defines the interface to the drivers that run guests.
 //
 // It contains the guest specification, the operations that every driver and guest supports, and
-// optional capabilities (optional.go). QEMU specifics belong in package qemu. The catalog and
-// decisions about what should run do not belong here.
+// optional capabilities (optional.go). Driver specifics belong in packages qemu and xen. The catalog
+// and decisions about what should run do not belong here.
 //
 // Package hypervisortest has the conformance suite for all implementations.
 package hypervisor
@@ -24,6 +24,8 @@ const (
 	Auto Acceleration = "auto"
 	KVM  Acceleration = "kvm"
 	TCG  Acceleration = "tcg"
+	// Xen means that the guest is a Xen domain.
+	Xen Acceleration = "xen"
 	// Host means that nothing is emulated, because the guest is a container.
 	Host Acceleration = "host"
 )
@@ -35,7 +37,7 @@ type Spec struct {
 	Name         string
 	CPUs         int
 	MemoryBytes  int64
-	Acceleration Acceleration // KVM or TCG
+	Acceleration Acceleration // never Auto
 	Hotplug      HotplugLimits
 	// Processor is the CPU model under KVM.
 	Processor Processor
@@ -51,6 +53,8 @@ type Spec struct {
 	// Seed is the path of a small read-only disk image for cloud-init, or empty for none.
 	Seed     string
 	Firmware Firmware
+	// Kernel is booted instead of the first disk, unless it is the zero value.
+	Kernel Kernel
 	// Model is the virtual hardware other than disks and network interfaces.
 	Model Model
 	// Networks lists the network interfaces. If it is empty, the guest gets one default interface.
@@ -62,6 +66,13 @@ type Spec struct {
 	Dir string
 	// Container describes the container to run. It is nil for a virtual machine.
 	Container *Container
+}
+
+// Kernel specifies a direct kernel boot. The paths name local files, whose contents are untrusted.
+type Kernel struct {
+	Path        string
+	Initrd      string // empty for none
+	CommandLine string
 }
 
 // Container specifies a guest that runs on the server's kernel. Unset fields take their values from
@@ -171,7 +182,7 @@ type Network struct {
 	// Device is the open TAP device of a Tap interface. The caller keeps ownership of the file, and
 	// closes it once the interface is attached to the guest. The TAP device then disappears when
 	// the guest exits.
-	Device *os.File
+	Device *os.File `json:"-"`
 	// MTU is advertised to the guest. Zero selects the default.
 	MTU int
 	// The following fields apply only to Veth interfaces. With other kinds of interface, the guest
@@ -180,7 +191,7 @@ type Network struct {
 	// function deletes the veth pair if no guest has taken it. Drop is nil for other kinds of
 	// interface.
 	End       string
-	Drop      func()
+	Drop      func() `json:"-"`
 	Addresses []netip.Prefix
 	Gateways  []netip.Addr
 	// Resolver is the address of the guest's DNS server. That server also resolves the names under

@@ -1,8 +1,16 @@
 package hypervisor
 
+import (
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
 // Model is a guest's virtual hardware other than its disks and network interfaces. The zero value
 // suits guests with paravirtual drivers.
 type Model struct {
+	// Architecture selects the machine type. Unspecified means x86-64.
+	Architecture argonv1.Architecture
+	// XenMode is the type of domain if the guest runs on Xen.
+	XenMode argonv1.XenMode
 	Chipset Chipset
 	Pointer Pointer
 	// LocalTime sets the hardware clock to the server's time zone instead of UTC.

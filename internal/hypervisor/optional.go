@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This file defines the optional capabilities of hypervisors and guests.
@@ -71,6 +73,13 @@ func (c Capabilities) Check(s Spec) error {
 		failed = append(failed, c.CheckNetwork(n))
 	}
 	return errors.Join(failed...)
+}
+
+// Advertiser is a Hypervisor whose abilities depend on its host.
+type Advertiser interface {
+	// Advertise adds the driver's capabilities and resources to a server's report, whose capacity and
+	// usage have been measured. It is called every few seconds.
+	Advertise(s *argonv1.Server) error
 }
 
 // Receiver is a Hypervisor that supports incoming live migration.

@@ -2,7 +2,10 @@ package hypervisor
 
 import (
 	"context"
+	"errors"
 	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // Kind is a kind of workload. A driver lists the kinds that it runs in its Capabilities.
@@ -12,6 +15,7 @@ type Kind string
 const (
 	KindVM        Kind = "virtual machine"
 	KindContainer Kind = "container"
+	KindXenDomain Kind = "Xen domain"
 )
 
 // Registry holds the hypervisor drivers of one server and selects them by capability. It is
@@ -49,4 +53,14 @@ func (r Registry) Guests(ctx context.Context) (map[string]Hypervisor, error) {
 		}
 	}
 	return all, nil
+}
+
+// Advertise calls every driver that is an Advertiser.
+func (r Registry) Advertise(s *argonv1.Server) (err error) {
+	for _, h := range r.drivers {
+		if a, ok := h.(Advertiser); ok {
+			err = errors.Join(err, a.Advertise(s))
+		}
+	}
+	return err
 }

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,9 @@ import (
 	"path/filepath"
 	"strings"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
@@ -32,21 +36,24 @@ const ClusterScheme = "image://"
 // Apps converts app images to a single archive format.
 type Apps interface {
 	// Pack writes the archive for the file at path. If the file is an executable, name is its name
-	// inside the image.
-	Pack(path, name string, w io.Writer) error
-	// Pull writes the archive for a registry reference such as nginx:1.27.
-	Pull(ctx context.Context, reference string, w io.Writer) error
+	// inside the image. Pack returns those of the wanted architectures that the image has, and fails
+	// if there are none.
+	Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error)
+	// Pull is like Pack for a registry reference such as nginx:1.27.
+	Pull(ctx context.Context, reference string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error)
 	// Disk builds a bootable disk from an archive. The disk file must be empty.
 	Disk(ctx context.Context, archive string, disk *os.File) error
 }
 
 // importApp implements Import for the App and AppDisk formats.
 func (s *Store) importApp(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
-	path, err := s.path(id)
-	if err != nil {
-		return nil, err
+	if r.Format == AppDisk && host.Architecture() != record.X86 {
+		return nil, notImagef("only an x86-64 server can build a bootable disk from an app image")
 	}
-	file, err := s.archive(ctx, r, progress)
+	if r.Format == AppDisk || len(r.Architectures) == 0 {
+		r.Architectures = []argonv1.Architecture{host.Architecture()}
+	}
+	file, found, err := s.archive(ctx, r, progress)
 	if err != nil {
 		return nil, s.wrapNoSpace(err)
 	}
@@ -61,6 +68,15 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 		if err := s.apps.Disk(ctx, archive.Name(), file); err != nil {
 			return nil, s.wrapNoSpace(err)
 		}
+	}
+	return s.stage(ctx, id, file, &Staged{Format: r.Format, Architectures: found}, progress)
+}
+
+// stage stores a temporary file as the image with the given ID, and completes its description.
+func (s *Store) stage(ctx context.Context, id string, file *os.File, staged *Staged, progress func(Progress)) (*Staged, error) {
+	path, err := s.path(id)
+	if err != nil {
+		return nil, err
 	}
 	about, err := file.Stat()
 	if err != nil {
@@ -77,22 +93,22 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 	s.mu.Lock()
 	s.staged[id] = true
 	s.mu.Unlock()
-	staged := &Staged{Format: r.Format, Size: size, SHA256: sum, store: s, id: id}
+	staged.Size, staged.SHA256, staged.store, staged.id = size, sum, s, id
 	if err := s.commit(file, path); err != nil {
 		return nil, errors.Join(err, staged.Discard())
 	}
 	return staged, nil
 }
 
-// archive returns a temporary file that contains the archive for r.
-func (s *Store) archive(ctx context.Context, r Request, progress func(Progress)) (*os.File, error) {
+// archive returns a temporary file that contains the archive for r, and its architectures.
+func (s *Store) archive(ctx context.Context, r Request, progress func(Progress)) (_ *os.File, found []argonv1.Architecture, err error) {
 	reference, pulled := strings.CutPrefix(r.URL, RegistryScheme)
 	if redacted := fetch.Redact(r.URL); pulled && redacted != r.URL {
-		return nil, notImagef("invalid image reference %s: a reference cannot contain credentials", redacted)
+		return nil, nil, notImagef("invalid image reference %s: a reference cannot contain credentials", redacted)
 	}
 	archive, err := s.temp()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	phase := "unpacking"
 	if pulled {
@@ -100,42 +116,53 @@ func (s *Store) archive(ctx context.Context, r Request, progress func(Progress))
 	}
 	out := s.limitToFreeSpace(&progressWriter{Writer: archive, report: func(n int64) { progress(Progress{Phase: phase, Done: n}) }})
 	if pulled {
-		err = s.apps.Pull(ctx, reference, out)
+		found, err = s.apps.Pull(ctx, reference, r.Architectures, out)
 	} else {
-		err = s.receiveAndPack(ctx, r, out, progress)
+		found, err = s.receiveAndPack(ctx, r, out, progress)
 	}
 	if err != nil {
 		discard(archive)
-		return nil, err
+		return nil, nil, err
 	}
-	return archive, nil
+	return archive, found, nil
 }
 
 // receiveAndPack receives a file and writes its archive to w.
-func (s *Store) receiveAndPack(ctx context.Context, r Request, w io.Writer, progress func(Progress)) error {
-	in, err := s.openInput(ctx, r, progress)
+func (s *Store) receiveAndPack(ctx context.Context, r Request, w io.Writer, progress func(Progress)) ([]argonv1.Architecture, error) {
+	given, err := s.receiveFile(ctx, r, progress)
 	if err != nil {
-		return err
-	}
-	defer in.close()
-	given, err := s.temp()
-	if err != nil {
-		return err
+		return nil, err
 	}
 	defer discard(given)
 	if err := os.Chmod(given.Name(), 0o700); err != nil { // the file may be an executable
-		return err
+		return nil, err
 	}
-	if _, err := copyWith(ctx, s.limitToFreeSpace(given), in.source, MaxSize); err != nil {
-		return fmt.Errorf("%s image: %w", in.phase, err)
+	found, err := s.apps.Pack(given.Name(), r.Name, r.Architectures, w)
+	if err != nil {
+		return nil, notImagef("%s", strings.TrimPrefix(err.Error(), "image "+filepath.Base(given.Name())+": "))
 	}
-	if err := in.check(r.SHA256); err != nil {
-		return err
+	return found, nil
+}
+
+// receiveFile copies the input of an import, unchanged, to a temporary file.
+func (s *Store) receiveFile(ctx context.Context, r Request, progress func(Progress)) (*os.File, error) {
+	in, err := s.openInput(ctx, r, progress)
+	if err != nil {
+		return nil, err
 	}
-	if err := s.apps.Pack(given.Name(), r.Name, w); err != nil {
-		return notImagef("%s", strings.TrimPrefix(err.Error(), "image "+filepath.Base(given.Name())+": "))
+	defer in.close()
+	file, err := s.temp()
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	if _, err = copyWith(ctx, s.limitToFreeSpace(file), in.source, MaxSize); err != nil {
+		err = fmt.Errorf("%s image: %w", in.phase, err)
+	}
+	if err = cmp.Or(err, in.check(r.SHA256)); err != nil {
+		discard(file)
+		return nil, err
+	}
+	return file, nil
 }
 
 // progressWriter is a writer that calls a progress callback after each write, with the total number

@@ -7,21 +7,23 @@ import (
 	"io"
 	"os"
 	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // fakeApps packs files unchanged and builds disks by prefixing the archive with a marker.
 type fakeApps struct{ err error }
 
-func (fakeApps) Pack(path, _ string, w io.Writer) error {
+func (fakeApps) Pack(path, _ string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error) {
 	data, err := os.ReadFile(path)
 	if err == nil {
 		_, err = w.Write(data)
 	}
-	return err
+	return wanted, err
 }
 
-func (fakeApps) Pull(context.Context, string, io.Writer) error {
-	return errors.New("no registry in this test")
+func (fakeApps) Pull(context.Context, string, []argonv1.Architecture, io.Writer) ([]argonv1.Architecture, error) {
+	return nil, errors.New("no registry in this test")
 }
 
 func (a fakeApps) Disk(_ context.Context, archive string, disk *os.File) error {

@@ -34,6 +34,8 @@ type Request struct {
 	Size int64
 	// Name is the executable's name inside the image, if Data is an executable.
 	Name string
+	// Architectures lists the architectures to import from an app image. The default is the host's.
+	Architectures []argonv1.Architecture
 }
 
 // Progress reports the state of a running import.
@@ -51,6 +53,8 @@ type Staged struct {
 	Size int64
 	// SHA256 is the hex digest of the raw image.
 	SHA256 string
+	// Architectures lists the architectures that the image is known to run on.
+	Architectures []argonv1.Architecture
 
 	store *Store
 	id    string
@@ -76,6 +80,9 @@ func (g *Staged) Discard() error {
 func (s *Store) Import(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
 	if r.Format == App || r.Format == AppDisk {
 		return s.importApp(ctx, id, r, progress)
+	}
+	if r.Format.IsBootFile() {
+		return s.importBootFile(ctx, id, r, progress)
 	}
 	path, err := s.path(id)
 	if err != nil {
@@ -111,6 +118,8 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	}
 	if g.Format == Raw && iso9660.matches(head) {
 		staged.Format = ISO
+	} else {
+		staged.Architectures = diskArchitecture(head)
 	}
 	if err := s.commit(raw, path); err != nil {
 		return nil, errors.Join(err, staged.Discard())

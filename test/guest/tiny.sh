@@ -3,9 +3,11 @@
 # counter. Each counter value is fsynced to disk before it is published on the
 # serial console and over HTTP on port 80.
 #
-#   tiny.sh OUTPUT [nfs]
+#   tiny.sh OUTPUT [nfs|xen]
 #
-# With "nfs", the guest also has the NFS client and the ledger program.
+# With "nfs", the guest also has the NFS client and the ledger program. With "xen", it
+# boots under both Xen and QEMU. It then has the generic kernel, because PV GRUB cannot
+# decompress the cloud kernel.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -20,7 +22,9 @@ fi
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-"$here/packages.sh" "$work/debian" linux-image-cloud-amd64 busybox-static
+kernel=linux-image-cloud-amd64
+[[ ${2-} != xen ]] || kernel=linux-image-amd64
+"$here/packages.sh" "$work/debian" $kernel busybox-static
 
 # The guest runs entirely from its initramfs.
 init=$work/init
@@ -37,6 +41,8 @@ if [[ ${2-} == nfs ]]; then
 	modules+=(nfsv4)
 	mib=32
 	(cd "$here" && CGO_ENABLED=0 GOARCH=amd64 go build -trimpath -ldflags '-s -w' -o "$init/bin/ledger" ./ledger)
+elif [[ ${2-} == xen ]]; then
+	modules+=(xen-blkfront xen-netfront)
 fi
 "$here/modules.sh" "$work/debian" "$init/modules" "${modules[@]}"
 
@@ -45,5 +51,13 @@ mkdir "$boot"
 (cd "$init" && find . | cpio --quiet -o -H newc -R 0:0 | gzip -1) >"$boot/initrd.img"
 cp "$work"/debian/boot/vmlinuz-* "$boot/vmlinuz"
 
-"$here/disk.sh" "$output" "$boot" "$mib" vmlinuz initrd.img \
-	"console=ttyS0 quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check cryptomgr.notests nokaslr" 1
+options="quiet panic=1 mitigations=off random.trust_cpu=on no_timer_check cryptomgr.notests nokaslr"
+if [[ ${2-} == xen ]]; then
+	mkdir "$boot/grub"
+	printf '%s\n' "linux /vmlinuz console=hvc0 $options" "initrd /initrd.img" boot >"$boot/grub/grub.cfg"
+	# These files are for direct kernel boot, and for a disk without a partition table.
+	cp "$boot/vmlinuz" "$output.kernel"
+	cp "$boot/initrd.img" "$output.initrd"
+	mkfs.ext4 -q -F -d "$boot" "$output.ext4" "${mib}M" >/dev/null
+fi
+"$here/disk.sh" "$output" "$boot" "$mib" vmlinuz initrd.img "console=ttyS0 $options" 1

@@ -31,6 +31,21 @@ func NFSImage(t testing.TB) string {
 	return build(t, "tiny.sh", "nfs.img", "nfs")
 }
 
+// XenImage returns the path of a variant of the tiny guest that boots under both Xen and QEMU. With
+// the suffixes ".kernel", ".initrd" and ".ext4", the path names its boot files and a disk without a
+// partition table.
+func XenImage(t testing.TB) string {
+	t.Helper()
+	return build(t, "tiny.sh", "xen.img", "xen")
+}
+
+// ForeignImage returns the path of the tiny guest for another architecture. With the suffixes
+// ".kernel" and ".initrd", the path names its boot files.
+func ForeignImage(t testing.TB, architecture string) string {
+	t.Helper()
+	return build(t, "foreign.sh", architecture+".img", architecture)
+}
+
 // ShareClientImage returns the path of a Debian image with the NFS client, the program in
 // test/guest/ledger, fio, stress-ng, git and SQLite. The guest runs a shell on its console.
 func ShareClientImage(t testing.TB) string {

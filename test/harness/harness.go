@@ -67,6 +67,16 @@ func Binary(t testing.TB) string {
 	return binaryPath
 }
 
+// CrossBinary builds argon for another GOARCH.
+func CrossBinary(t testing.TB, architecture string) string {
+	t.Helper()
+	path := filepath.Join(Root(t), "build", architecture, "argon")
+	if err := Make(path, exec.Command("make", "-C", Root(t), "cross-"+architecture)); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
 // Build returns a command that builds argon from the tree in its working directory. It uses the
 // same settings as `make build`, so that the two share the build cache. flags are passed to go
 // build.

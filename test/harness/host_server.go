@@ -33,7 +33,7 @@ wait
 func (h DebianHost) Join(c *Cluster, name string, flags ...string) {
 	t := c.T
 	t.Helper()
-	address, err := c.AddTap(t.Context(), name)
+	address, err := c.AddTap(t.Context(), name, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,15 +22,21 @@ type Migration struct {
 func (c *Cluster) Migrate(s *devcluster.Server, machine string, to *devcluster.Server) Migration {
 	c.T.Helper()
 	c.Alive(s, to)
-	c.Argon(s, "machine", "migrate", machine, "--to", to.Name)
+	return c.MigrateTo(s, machine, to.Name)
+}
+
+// MigrateTo is like Migrate for a server that is given by name, and is known to be alive.
+func (c *Cluster) MigrateTo(s *devcluster.Server, machine, to string) Migration {
+	c.T.Helper()
+	c.Argon(s, "machine", "migrate", machine, "--to", to)
 	v, err := c.Machine(s, machine)
 	if err != nil {
 		c.T.Fatal(err)
 	}
 	m := v.GetMachine()
 	r := m.GetAssignment().GetLastMigration()
-	if v.GetServerName() != to.Name || r.GetFailure() != "" || m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
-		c.T.Fatalf("machine %s is %v on %s after migrating to %s: %v", machine, m.GetStatus().GetState(), v.GetServerName(), to.Name, r)
+	if v.GetServerName() != to || r.GetFailure() != "" || m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
+		c.T.Fatalf("machine %s is %v on %s after migrating to %s: %v", machine, m.GetStatus().GetState(), v.GetServerName(), to, r)
 	}
 	resumed := r.GetResumed().AsTime()
 	return Migration{

@@ -145,8 +145,8 @@ func installOffline(t *testing.T, h *host) {
 // packageInstalls builds the Debian package and installs it.
 func packageInstalls(t *testing.T, base string, builder *host) {
 	t.Helper()
-	builder.sh("make -C argon deb")
-	deb, err := os.ReadFile(filepath.Join(builder.root, "root/argon/bin/argon.deb"))
+	builder.sh("make -C argon deb-amd64")
+	deb, err := os.ReadFile(filepath.Join(builder.root, "root/argon/bin/argon_amd64.deb"))
 	must(t, err)
 	h := newHost(t, "package", base)
 	h.prepare()

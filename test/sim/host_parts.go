@@ -77,7 +77,7 @@ func (nopResources) Open(context.Context, *argonv1.Machine, string) ([]hyperviso
 	return nil, nil
 }
 
-func (nopResources) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
+func (nopResources) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface, _ hypervisor.NetworkKind) (hypervisor.Network, error) {
 	return hypervisor.Network{MAC: i.GetMac()}, nil
 }
 

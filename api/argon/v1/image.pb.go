@@ -43,8 +43,11 @@ type Image struct {
 	// The number of servers that store the image, from 1 to 3. 0 means 2. Servers that use the image
 	// keep additional copies.
 	DesiredReplicas uint32 `protobuf:"varint,15,opt,name=desired_replicas,json=desiredReplicas,proto3" json:"desired_replicas,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The architectures that the image runs on, or empty if they are unknown. Only an app image can
+	// have several.
+	Architectures []Architecture `protobuf:"varint,16,rep,packed,name=architectures,proto3,enum=argon.v1.Architecture" json:"architectures,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Image) Reset() {
@@ -138,6 +141,13 @@ func (x *Image) GetDesiredReplicas() uint32 {
 		return x.DesiredReplicas
 	}
 	return 0
+}
+
+func (x *Image) GetArchitectures() []Architecture {
+	if x != nil {
+		return x.Architectures
+	}
+	return nil
 }
 
 // MachineHints describes a machine's configuration before it was imported. Zero values are unknown.
@@ -305,7 +315,7 @@ var File_argon_v1_image_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc6\x02\n" +
+	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84\x03\n" +
 	"\x05Image\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -316,7 +326,8 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\x06copies\x18\x06 \x03(\v2\x13.argon.v1.ImageCopyR\x06copies\x12\x1a\n" +
 	"\bremoving\x18\a \x01(\bR\bremoving\x12,\n" +
 	"\x05hints\x18\b \x01(\v2\x16.argon.v1.MachineHintsR\x05hints\x12)\n" +
-	"\x10desired_replicas\x18\x0f \x01(\rR\x0fdesiredReplicas\"\x91\x01\n" +
+	"\x10desired_replicas\x18\x0f \x01(\rR\x0fdesiredReplicas\x12<\n" +
+	"\rarchitectures\x18\x10 \x03(\x0e2\x16.argon.v1.ArchitectureR\rarchitectures\"\x91\x01\n" +
 	"\fMachineHints\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12.\n" +
@@ -348,20 +359,22 @@ var file_argon_v1_image_proto_goTypes = []any{
 	(*MachineHints)(nil),          // 1: argon.v1.MachineHints
 	(*ImageCopy)(nil),             // 2: argon.v1.ImageCopy
 	(*Meta)(nil),                  // 3: argon.v1.Meta
-	(Firmware)(0),                 // 4: argon.v1.Firmware
-	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+	(Architecture)(0),             // 4: argon.v1.Architecture
+	(Firmware)(0),                 // 5: argon.v1.Firmware
+	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
 }
 var file_argon_v1_image_proto_depIdxs = []int32{
 	3, // 0: argon.v1.Image.meta:type_name -> argon.v1.Meta
 	2, // 1: argon.v1.Image.copies:type_name -> argon.v1.ImageCopy
 	1, // 2: argon.v1.Image.hints:type_name -> argon.v1.MachineHints
-	4, // 3: argon.v1.MachineHints.firmware:type_name -> argon.v1.Firmware
-	5, // 4: argon.v1.ImageCopy.since:type_name -> google.protobuf.Timestamp
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	4, // 3: argon.v1.Image.architectures:type_name -> argon.v1.Architecture
+	5, // 4: argon.v1.MachineHints.firmware:type_name -> argon.v1.Firmware
+	6, // 5: argon.v1.ImageCopy.since:type_name -> google.protobuf.Timestamp
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_proto_init() }
@@ -371,6 +384,7 @@ func file_argon_v1_image_proto_init() {
 	}
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_meta_proto_init()
+	file_argon_v1_server_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -794,9 +794,9 @@ func (*CheckImageAccessResponse) Descriptor() ([]byte, []int) {
 type ImportImageRequest_Header struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// "qcow2", "raw", "vmdk", "vdi", "vhdx" or "ova"; "program" for a container image; or
-	// "program-disk" for a bootable disk built from a container image. If empty, the format is
-	// detected.
+	// "qcow2", "raw", "vmdk", "vdi", "vhdx" or "ova"; "app" for a container image; "app-disk" for a
+	// bootable disk built from a container image; or "kernel" or "initrd" for direct kernel boot.
+	// If empty, the format is detected.
 	Format string `protobuf:"bytes,2,opt,name=format,proto3" json:"format,omitempty"`
 	// The SHA-256 of the source file, in hex. If empty, it is not checked.
 	Sha256 string `protobuf:"bytes,3,opt,name=sha256,proto3" json:"sha256,omitempty"`
@@ -806,7 +806,10 @@ type ImportImageRequest_Header struct {
 	// The number of bytes that follow, or 0 if unknown.
 	SizeBytes uint64 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// The origin of the image, to be stored in its record.
-	Source        string `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`
+	Source string `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`
+	// The architecture of a disk or a kernel. If unspecified, it is detected where possible. For an
+	// app image, this selects one architecture instead of those of the cluster's servers.
+	Architecture  Architecture `protobuf:"varint,7,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -883,14 +886,21 @@ func (x *ImportImageRequest_Header) GetSource() string {
 	return ""
 }
 
+func (x *ImportImageRequest_Header) GetArchitecture() Architecture {
+	if x != nil {
+		return x.Architecture
+	}
+	return Architecture_ARCHITECTURE_UNSPECIFIED
+}
+
 var File_argon_v1_image_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\"\x8e\x02\n" +
+	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\"\xca\x02\n" +
 	"\x12ImportImageRequest\x12=\n" +
 	"\x06header\x18\x01 \x01(\v2#.argon.v1.ImportImageRequest.HeaderH\x00R\x06header\x12\x14\n" +
-	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\x9a\x01\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\xd6\x01\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\tR\x06format\x12\x16\n" +
@@ -898,7 +908,8 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x03url\x18\x04 \x01(\tB\x03\x80\x01\x01R\x03url\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x05 \x01(\x04R\tsizeBytes\x12\x16\n" +
-	"\x06source\x18\x06 \x01(\tR\x06sourceB\x06\n" +
+	"\x06source\x18\x06 \x01(\tR\x06source\x12:\n" +
+	"\farchitecture\x18\a \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitectureB\x06\n" +
 	"\x04part\"\x92\x01\n" +
 	"\x13ImportImageResponse\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
@@ -990,6 +1001,7 @@ var file_argon_v1_image_service_proto_goTypes = []any{
 	(*CheckImageAccessResponse)(nil),  // 13: argon.v1.CheckImageAccessResponse
 	(*ImportImageRequest_Header)(nil), // 14: argon.v1.ImportImageRequest.Header
 	(*Image)(nil),                     // 15: argon.v1.Image
+	(Architecture)(0),                 // 16: argon.v1.Architecture
 }
 var file_argon_v1_image_service_proto_depIdxs = []int32{
 	14, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
@@ -997,25 +1009,26 @@ var file_argon_v1_image_service_proto_depIdxs = []int32{
 	15, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
 	15, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
 	15, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
-	0,  // 5: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
-	2,  // 6: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
-	4,  // 7: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
-	6,  // 8: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
-	8,  // 9: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
-	10, // 10: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
-	12, // 11: argon.v1.ImageService.CheckImageAccess:input_type -> argon.v1.CheckImageAccessRequest
-	1,  // 12: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
-	3,  // 13: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
-	5,  // 14: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
-	7,  // 15: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
-	9,  // 16: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
-	11, // 17: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
-	13, // 18: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
-	12, // [12:19] is the sub-list for method output_type
-	5,  // [5:12] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	16, // 5: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
+	0,  // 6: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
+	2,  // 7: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
+	4,  // 8: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
+	6,  // 9: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
+	8,  // 10: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
+	10, // 11: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
+	12, // 12: argon.v1.ImageService.CheckImageAccess:input_type -> argon.v1.CheckImageAccessRequest
+	1,  // 13: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
+	3,  // 14: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
+	5,  // 15: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
+	7,  // 16: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
+	9,  // 17: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
+	11, // 18: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
+	13, // 19: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
+	13, // [13:20] is the sub-list for method output_type
+	6,  // [6:13] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_service_proto_init() }
@@ -1025,6 +1038,7 @@ func file_argon_v1_image_service_proto_init() {
 	}
 	file_argon_v1_image_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_server_proto_init()
 	file_argon_v1_image_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*ImportImageRequest_Header_)(nil),
 		(*ImportImageRequest_Data)(nil),

@@ -78,6 +78,112 @@ func (WorkloadKind) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{0}
 }
 
+type Hypervisor int32
+
+const (
+	Hypervisor_HYPERVISOR_UNSPECIFIED Hypervisor = 0
+	// QEMU, with KVM or emulation.
+	Hypervisor_HYPERVISOR_QEMU Hypervisor = 1
+	Hypervisor_HYPERVISOR_XEN  Hypervisor = 2
+)
+
+// Enum value maps for Hypervisor.
+var (
+	Hypervisor_name = map[int32]string{
+		0: "HYPERVISOR_UNSPECIFIED",
+		1: "HYPERVISOR_QEMU",
+		2: "HYPERVISOR_XEN",
+	}
+	Hypervisor_value = map[string]int32{
+		"HYPERVISOR_UNSPECIFIED": 0,
+		"HYPERVISOR_QEMU":        1,
+		"HYPERVISOR_XEN":         2,
+	}
+)
+
+func (x Hypervisor) Enum() *Hypervisor {
+	p := new(Hypervisor)
+	*p = x
+	return p
+}
+
+func (x Hypervisor) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Hypervisor) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
+}
+
+func (Hypervisor) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[1]
+}
+
+func (x Hypervisor) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Hypervisor.Descriptor instead.
+func (Hypervisor) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
+}
+
+// XenMode is the type of a Xen domain; see xl.cfg(5).
+type XenMode int32
+
+const (
+	XenMode_XEN_MODE_UNSPECIFIED XenMode = 0
+	// Paravirtualization, which needs a Xen kernel in the guest but no CPU support.
+	XenMode_XEN_MODE_PV XenMode = 1
+	// Hardware virtualization without emulated devices.
+	XenMode_XEN_MODE_PVH XenMode = 2
+	// Hardware virtualization with an emulated PC.
+	XenMode_XEN_MODE_HVM XenMode = 3
+)
+
+// Enum value maps for XenMode.
+var (
+	XenMode_name = map[int32]string{
+		0: "XEN_MODE_UNSPECIFIED",
+		1: "XEN_MODE_PV",
+		2: "XEN_MODE_PVH",
+		3: "XEN_MODE_HVM",
+	}
+	XenMode_value = map[string]int32{
+		"XEN_MODE_UNSPECIFIED": 0,
+		"XEN_MODE_PV":          1,
+		"XEN_MODE_PVH":         2,
+		"XEN_MODE_HVM":         3,
+	}
+)
+
+func (x XenMode) Enum() *XenMode {
+	p := new(XenMode)
+	*p = x
+	return p
+}
+
+func (x XenMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (XenMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
+}
+
+func (XenMode) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[2]
+}
+
+func (x XenMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use XenMode.Descriptor instead.
+func (XenMode) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+}
+
 type VideoModel int32
 
 const (
@@ -117,11 +223,11 @@ func (x VideoModel) String() string {
 }
 
 func (VideoModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
 }
 
 func (VideoModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[1]
+	return &file_argon_v1_machine_proto_enumTypes[3]
 }
 
 func (x VideoModel) Number() protoreflect.EnumNumber {
@@ -130,7 +236,7 @@ func (x VideoModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VideoModel.Descriptor instead.
 func (VideoModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
 }
 
 type Keyboard int32
@@ -166,11 +272,11 @@ func (x Keyboard) String() string {
 }
 
 func (Keyboard) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
 }
 
 func (Keyboard) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[2]
+	return &file_argon_v1_machine_proto_enumTypes[4]
 }
 
 func (x Keyboard) Number() protoreflect.EnumNumber {
@@ -179,7 +285,7 @@ func (x Keyboard) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Keyboard.Descriptor instead.
 func (Keyboard) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
 }
 
 // Tpm selects whether a guest has a TPM 2.0.
@@ -216,11 +322,11 @@ func (x Tpm) String() string {
 }
 
 func (Tpm) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
 }
 
 func (Tpm) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[3]
+	return &file_argon_v1_machine_proto_enumTypes[5]
 }
 
 func (x Tpm) Number() protoreflect.EnumNumber {
@@ -229,7 +335,7 @@ func (x Tpm) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Tpm.Descriptor instead.
 func (Tpm) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 // SecureBoot selects whether the UEFI firmware runs only code signed by Microsoft or by the
@@ -267,11 +373,11 @@ func (x SecureBoot) String() string {
 }
 
 func (SecureBoot) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
 }
 
 func (SecureBoot) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[4]
+	return &file_argon_v1_machine_proto_enumTypes[6]
 }
 
 func (x SecureBoot) Number() protoreflect.EnumNumber {
@@ -280,7 +386,7 @@ func (x SecureBoot) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SecureBoot.Descriptor instead.
 func (SecureBoot) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 // Iothreads selects whether the hypervisor has an I/O thread for each virtio disk.
@@ -317,11 +423,11 @@ func (x Iothreads) String() string {
 }
 
 func (Iothreads) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
 }
 
 func (Iothreads) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[5]
+	return &file_argon_v1_machine_proto_enumTypes[7]
 }
 
 func (x Iothreads) Number() protoreflect.EnumNumber {
@@ -330,7 +436,7 @@ func (x Iothreads) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Iothreads.Descriptor instead.
 func (Iothreads) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 type Chipset int32
@@ -368,11 +474,11 @@ func (x Chipset) String() string {
 }
 
 func (Chipset) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
 }
 
 func (Chipset) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[6]
+	return &file_argon_v1_machine_proto_enumTypes[8]
 }
 
 func (x Chipset) Number() protoreflect.EnumNumber {
@@ -381,7 +487,7 @@ func (x Chipset) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Chipset.Descriptor instead.
 func (Chipset) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 type DiskBus int32
@@ -427,11 +533,11 @@ func (x DiskBus) String() string {
 }
 
 func (DiskBus) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
 }
 
 func (DiskBus) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[7]
+	return &file_argon_v1_machine_proto_enumTypes[9]
 }
 
 func (x DiskBus) Number() protoreflect.EnumNumber {
@@ -440,7 +546,7 @@ func (x DiskBus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiskBus.Descriptor instead.
 func (DiskBus) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 type NicModel int32
@@ -488,11 +594,11 @@ func (x NicModel) String() string {
 }
 
 func (NicModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
 }
 
 func (NicModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[8]
+	return &file_argon_v1_machine_proto_enumTypes[10]
 }
 
 func (x NicModel) Number() protoreflect.EnumNumber {
@@ -501,7 +607,7 @@ func (x NicModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NicModel.Descriptor instead.
 func (NicModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 type Pointer int32
@@ -542,11 +648,11 @@ func (x Pointer) String() string {
 }
 
 func (Pointer) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
 }
 
 func (Pointer) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[9]
+	return &file_argon_v1_machine_proto_enumTypes[11]
 }
 
 func (x Pointer) Number() protoreflect.EnumNumber {
@@ -555,7 +661,7 @@ func (x Pointer) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Pointer.Descriptor instead.
 func (Pointer) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 // Clock is the time base of a guest's real-time clock at startup.
@@ -593,11 +699,11 @@ func (x Clock) String() string {
 }
 
 func (Clock) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
 }
 
 func (Clock) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[10]
+	return &file_argon_v1_machine_proto_enumTypes[12]
 }
 
 func (x Clock) Number() protoreflect.EnumNumber {
@@ -606,7 +712,7 @@ func (x Clock) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Clock.Descriptor instead.
 func (Clock) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 type BootFrom int32
@@ -649,11 +755,11 @@ func (x BootFrom) String() string {
 }
 
 func (BootFrom) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
 }
 
 func (BootFrom) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[11]
+	return &file_argon_v1_machine_proto_enumTypes[13]
 }
 
 func (x BootFrom) Number() protoreflect.EnumNumber {
@@ -662,7 +768,7 @@ func (x BootFrom) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootFrom.Descriptor instead.
 func (BootFrom) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 // Priority decides which machines run when servers are lost. A machine that needs capacity preempts
@@ -704,11 +810,11 @@ func (x Priority) String() string {
 }
 
 func (Priority) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
 }
 
 func (Priority) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[12]
+	return &file_argon_v1_machine_proto_enumTypes[14]
 }
 
 func (x Priority) Number() protoreflect.EnumNumber {
@@ -717,7 +823,7 @@ func (x Priority) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Priority.Descriptor instead.
 func (Priority) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 type RebalancePolicy int32
@@ -756,11 +862,11 @@ func (x RebalancePolicy) String() string {
 }
 
 func (RebalancePolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
 }
 
 func (RebalancePolicy) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[13]
+	return &file_argon_v1_machine_proto_enumTypes[15]
 }
 
 func (x RebalancePolicy) Number() protoreflect.EnumNumber {
@@ -769,7 +875,7 @@ func (x RebalancePolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RebalancePolicy.Descriptor instead.
 func (RebalancePolicy) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 type Firmware int32
@@ -805,11 +911,11 @@ func (x Firmware) String() string {
 }
 
 func (Firmware) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
 }
 
 func (Firmware) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[14]
+	return &file_argon_v1_machine_proto_enumTypes[16]
 }
 
 func (x Firmware) Number() protoreflect.EnumNumber {
@@ -818,7 +924,7 @@ func (x Firmware) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Firmware.Descriptor instead.
 func (Firmware) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 // FailoverPolicy decides what happens to a machine whose server is lost.
@@ -863,11 +969,11 @@ func (x FailoverPolicy) String() string {
 }
 
 func (FailoverPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[17].Descriptor()
 }
 
 func (FailoverPolicy) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[15]
+	return &file_argon_v1_machine_proto_enumTypes[17]
 }
 
 func (x FailoverPolicy) Number() protoreflect.EnumNumber {
@@ -876,7 +982,7 @@ func (x FailoverPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FailoverPolicy.Descriptor instead.
 func (FailoverPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 type DesiredState int32
@@ -920,11 +1026,11 @@ func (x DesiredState) String() string {
 }
 
 func (DesiredState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[18].Descriptor()
 }
 
 func (DesiredState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[16]
+	return &file_argon_v1_machine_proto_enumTypes[18]
 }
 
 func (x DesiredState) Number() protoreflect.EnumNumber {
@@ -933,7 +1039,7 @@ func (x DesiredState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DesiredState.Descriptor instead.
 func (DesiredState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 type MigrationPhase int32
@@ -971,11 +1077,11 @@ func (x MigrationPhase) String() string {
 }
 
 func (MigrationPhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[17].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[19].Descriptor()
 }
 
 func (MigrationPhase) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[17]
+	return &file_argon_v1_machine_proto_enumTypes[19]
 }
 
 func (x MigrationPhase) Number() protoreflect.EnumNumber {
@@ -984,7 +1090,7 @@ func (x MigrationPhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationPhase.Descriptor instead.
 func (MigrationPhase) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
 }
 
 type MachineState int32
@@ -1046,11 +1152,11 @@ func (x MachineState) String() string {
 }
 
 func (MachineState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[18].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[20].Descriptor()
 }
 
 func (MachineState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[18]
+	return &file_argon_v1_machine_proto_enumTypes[20]
 }
 
 func (x MachineState) Number() protoreflect.EnumNumber {
@@ -1059,7 +1165,7 @@ func (x MachineState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MachineState.Descriptor instead.
 func (MachineState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
 }
 
 // Machine is a virtual machine. The catalog ensures that its spec, run, assignment and status are
@@ -1406,7 +1512,9 @@ type MachineSpec struct {
 	// addresses.
 	BootUrl string `protobuf:"bytes,22,opt,name=boot_url,json=bootUrl,proto3" json:"boot_url,omitempty"`
 	// The shares that the workload may use. It must have a NIC in the network of each.
-	Shares        []*ShareMount `protobuf:"bytes,23,rep,name=shares,proto3" json:"shares,omitempty"`
+	Shares []*ShareMount `protobuf:"bytes,23,rep,name=shares,proto3" json:"shares,omitempty"`
+	// If set, the hypervisor loads this kernel instead of running a boot loader from a disk.
+	DirectBoot    *DirectBoot `protobuf:"bytes,24,opt,name=direct_boot,json=directBoot,proto3" json:"direct_boot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1602,6 +1710,77 @@ func (x *MachineSpec) GetShares() []*ShareMount {
 	return nil
 }
 
+func (x *MachineSpec) GetDirectBoot() *DirectBoot {
+	if x != nil {
+		return x.DirectBoot
+	}
+	return nil
+}
+
+// DirectBoot describes a kernel that is stored outside the machine's disks.
+type DirectBoot struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the image that holds the kernel.
+	Kernel string `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`
+	// The name of the image that holds the initial RAM disk, if any.
+	Initrd string `protobuf:"bytes,2,opt,name=initrd,proto3" json:"initrd,omitempty"`
+	// The kernel command line: at most 1023 printable ASCII characters.
+	CommandLine   string `protobuf:"bytes,3,opt,name=command_line,json=commandLine,proto3" json:"command_line,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DirectBoot) Reset() {
+	*x = DirectBoot{}
+	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DirectBoot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DirectBoot) ProtoMessage() {}
+
+func (x *DirectBoot) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DirectBoot.ProtoReflect.Descriptor instead.
+func (*DirectBoot) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DirectBoot) GetKernel() string {
+	if x != nil {
+		return x.Kernel
+	}
+	return ""
+}
+
+func (x *DirectBoot) GetInitrd() string {
+	if x != nil {
+		return x.Initrd
+	}
+	return ""
+}
+
+func (x *DirectBoot) GetCommandLine() string {
+	if x != nil {
+		return x.CommandLine
+	}
+	return ""
+}
+
 // ShareMount grants a workload access to a share, and mounts the share.
 type ShareMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1617,7 +1796,7 @@ type ShareMount struct {
 
 func (x *ShareMount) Reset() {
 	*x = ShareMount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1808,7 @@ func (x *ShareMount) String() string {
 func (*ShareMount) ProtoMessage() {}
 
 func (x *ShareMount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1821,7 @@ func (x *ShareMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareMount.ProtoReflect.Descriptor instead.
 func (*ShareMount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ShareMount) GetName() string {
@@ -1678,7 +1857,7 @@ type ServerMount struct {
 
 func (x *ServerMount) Reset() {
 	*x = ServerMount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1869,7 @@ func (x *ServerMount) String() string {
 func (*ServerMount) ProtoMessage() {}
 
 func (x *ServerMount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1882,7 @@ func (x *ServerMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerMount.ProtoReflect.Descriptor instead.
 func (*ServerMount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ServerMount) GetServerId() string {
@@ -1736,7 +1915,7 @@ type ShareExport struct {
 
 func (x *ShareExport) Reset() {
 	*x = ShareExport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1748,7 +1927,7 @@ func (x *ShareExport) String() string {
 func (*ShareExport) ProtoMessage() {}
 
 func (x *ShareExport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1761,7 +1940,7 @@ func (x *ShareExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareExport.ProtoReflect.Descriptor instead.
 func (*ShareExport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ShareExport) GetRootSquash() bool {
@@ -1798,7 +1977,7 @@ type ShareGrant struct {
 
 func (x *ShareGrant) Reset() {
 	*x = ShareGrant{}
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1989,7 @@ func (x *ShareGrant) String() string {
 func (*ShareGrant) ProtoMessage() {}
 
 func (x *ShareGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +2002,7 @@ func (x *ShareGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareGrant.ProtoReflect.Descriptor instead.
 func (*ShareGrant) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ShareGrant) GetCidr() string {
@@ -1851,19 +2030,27 @@ type Model struct {
 	Pointer Pointer  `protobuf:"varint,5,opt,name=pointer,proto3,enum=argon.v1.Pointer" json:"pointer,omitempty"`
 	Clock   Clock    `protobuf:"varint,6,opt,name=clock,proto3,enum=argon.v1.Clock" json:"clock,omitempty"`
 	// The first boot device. If it is not bootable, the next one is tried.
-	Boot          BootFrom   `protobuf:"varint,7,opt,name=boot,proto3,enum=argon.v1.BootFrom" json:"boot,omitempty"`
-	Screen        VideoModel `protobuf:"varint,8,opt,name=screen,proto3,enum=argon.v1.VideoModel" json:"screen,omitempty"`
-	Keyboard      Keyboard   `protobuf:"varint,9,opt,name=keyboard,proto3,enum=argon.v1.Keyboard" json:"keyboard,omitempty"`
-	Tpm           Tpm        `protobuf:"varint,10,opt,name=tpm,proto3,enum=argon.v1.Tpm" json:"tpm,omitempty"`
-	SecureBoot    SecureBoot `protobuf:"varint,11,opt,name=secure_boot,json=secureBoot,proto3,enum=argon.v1.SecureBoot" json:"secure_boot,omitempty"`
-	Iothreads     Iothreads  `protobuf:"varint,12,opt,name=iothreads,proto3,enum=argon.v1.Iothreads" json:"iothreads,omitempty"`
+	Boot       BootFrom   `protobuf:"varint,7,opt,name=boot,proto3,enum=argon.v1.BootFrom" json:"boot,omitempty"`
+	Screen     VideoModel `protobuf:"varint,8,opt,name=screen,proto3,enum=argon.v1.VideoModel" json:"screen,omitempty"`
+	Keyboard   Keyboard   `protobuf:"varint,9,opt,name=keyboard,proto3,enum=argon.v1.Keyboard" json:"keyboard,omitempty"`
+	Tpm        Tpm        `protobuf:"varint,10,opt,name=tpm,proto3,enum=argon.v1.Tpm" json:"tpm,omitempty"`
+	SecureBoot SecureBoot `protobuf:"varint,11,opt,name=secure_boot,json=secureBoot,proto3,enum=argon.v1.SecureBoot" json:"secure_boot,omitempty"`
+	Iothreads  Iothreads  `protobuf:"varint,12,opt,name=iothreads,proto3,enum=argon.v1.Iothreads" json:"iothreads,omitempty"`
+	// The guest's architecture. For a new machine, unspecified selects the architecture of its image,
+	// or else the architecture that all servers share. In every other case it means x86-64.
+	Architecture Architecture `protobuf:"varint,13,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
+	// The hypervisor. Unspecified allows any that supports the machine's configuration.
+	Hypervisor Hypervisor `protobuf:"varint,14,opt,name=hypervisor,proto3,enum=argon.v1.Hypervisor" json:"hypervisor,omitempty"`
+	// The type of domain when the machine runs on Xen. Unspecified means HVM. A machine that sets this
+	// field and allows any hypervisor prefers Xen.
+	XenMode       XenMode `protobuf:"varint,15,opt,name=xen_mode,json=xenMode,proto3,enum=argon.v1.XenMode" json:"xen_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1875,7 +2062,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1888,7 +2075,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Model) GetProfile() string {
@@ -1975,6 +2162,27 @@ func (x *Model) GetIothreads() Iothreads {
 	return Iothreads_IOTHREADS_UNSPECIFIED
 }
 
+func (x *Model) GetArchitecture() Architecture {
+	if x != nil {
+		return x.Architecture
+	}
+	return Architecture_ARCHITECTURE_UNSPECIFIED
+}
+
+func (x *Model) GetHypervisor() Hypervisor {
+	if x != nil {
+		return x.Hypervisor
+	}
+	return Hypervisor_HYPERVISOR_UNSPECIFIED
+}
+
+func (x *Model) GetXenMode() XenMode {
+	if x != nil {
+		return x.XenMode
+	}
+	return XenMode_XEN_MODE_UNSPECIFIED
+}
+
 // Container describes the process that an app instance runs. Unset fields take their values from
 // the image.
 type Container struct {
@@ -2025,7 +2233,7 @@ type Container struct {
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2037,7 +2245,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2050,7 +2258,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Container) GetImageId() string {
@@ -2197,7 +2405,7 @@ type SecretRef struct {
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2209,7 +2417,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2222,7 +2430,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SecretRef) GetName() string {
@@ -2265,7 +2473,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2485,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2498,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Mount) GetPath() string {
@@ -2330,7 +2538,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2550,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2563,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HealthCheck) GetHttpPath() string {
@@ -2405,7 +2613,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2417,7 +2625,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2430,7 +2638,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Limits) GetCpuPercent() uint32 {
@@ -2480,7 +2688,7 @@ type PublishedPort struct {
 
 func (x *PublishedPort) Reset() {
 	*x = PublishedPort{}
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2700,7 @@ func (x *PublishedPort) String() string {
 func (*PublishedPort) ProtoMessage() {}
 
 func (x *PublishedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2713,7 @@ func (x *PublishedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishedPort.ProtoReflect.Descriptor instead.
 func (*PublishedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PublishedPort) GetClusterPort() uint32 {
@@ -2548,7 +2756,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2560,7 +2768,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2573,7 +2781,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NetworkInterface) GetMac() string {
@@ -2620,7 +2828,7 @@ type CloudInit struct {
 
 func (x *CloudInit) Reset() {
 	*x = CloudInit{}
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2840,7 @@ func (x *CloudInit) String() string {
 func (*CloudInit) ProtoMessage() {}
 
 func (x *CloudInit) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2853,7 @@ func (x *CloudInit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloudInit.ProtoReflect.Descriptor instead.
 func (*CloudInit) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CloudInit) GetRevision() uint32 {
@@ -2722,7 +2930,7 @@ type MachineRun struct {
 
 func (x *MachineRun) Reset() {
 	*x = MachineRun{}
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2942,7 @@ func (x *MachineRun) String() string {
 func (*MachineRun) ProtoMessage() {}
 
 func (x *MachineRun) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2955,7 @@ func (x *MachineRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineRun.ProtoReflect.Descriptor instead.
 func (*MachineRun) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MachineRun) GetDesired() DesiredState {
@@ -2817,7 +3025,7 @@ type Resume struct {
 
 func (x *Resume) Reset() {
 	*x = Resume{}
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +3037,7 @@ func (x *Resume) String() string {
 func (*Resume) ProtoMessage() {}
 
 func (x *Resume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +3050,7 @@ func (x *Resume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resume.ProtoReflect.Descriptor instead.
 func (*Resume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Resume) GetCheckpointId() string {
@@ -2912,7 +3120,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +3132,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3145,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Assignment) GetServerId() string {
@@ -3053,7 +3261,7 @@ type Hardware struct {
 
 func (x *Hardware) Reset() {
 	*x = Hardware{}
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3273,7 @@ func (x *Hardware) String() string {
 func (*Hardware) ProtoMessage() {}
 
 func (x *Hardware) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3286,7 @@ func (x *Hardware) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hardware.ProtoReflect.Descriptor instead.
 func (*Hardware) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Hardware) GetCpus() uint32 {
@@ -3191,7 +3399,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3203,7 +3411,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3216,7 +3424,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Device) GetId() string {
@@ -3252,7 +3460,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3472,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3485,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Move) GetFromServerId() string {
@@ -3339,7 +3547,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3351,7 +3559,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3364,7 +3572,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Migration) GetId() string {
@@ -3441,7 +3649,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3661,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3674,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MigrationProgress) GetTransferredBytes() uint64 {
@@ -3540,7 +3748,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3552,7 +3760,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3565,7 +3773,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MigrationReport) GetId() string {
@@ -3688,7 +3896,7 @@ type MachineStatus struct {
 
 func (x *MachineStatus) Reset() {
 	*x = MachineStatus{}
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3700,7 +3908,7 @@ func (x *MachineStatus) String() string {
 func (*MachineStatus) ProtoMessage() {}
 
 func (x *MachineStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3713,7 +3921,7 @@ func (x *MachineStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineStatus.ProtoReflect.Descriptor instead.
 func (*MachineStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MachineStatus) GetState() MachineState {
@@ -3827,7 +4035,7 @@ type ReportedState struct {
 
 func (x *ReportedState) Reset() {
 	*x = ReportedState{}
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +4047,7 @@ func (x *ReportedState) String() string {
 func (*ReportedState) ProtoMessage() {}
 
 func (x *ReportedState) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +4060,7 @@ func (x *ReportedState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportedState.ProtoReflect.Descriptor instead.
 func (*ReportedState) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReportedState) GetState() MachineState {
@@ -3889,7 +4097,7 @@ type DiskSize struct {
 
 func (x *DiskSize) Reset() {
 	*x = DiskSize{}
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3901,7 +4109,7 @@ func (x *DiskSize) String() string {
 func (*DiskSize) ProtoMessage() {}
 
 func (x *DiskSize) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3914,7 +4122,7 @@ func (x *DiskSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskSize.ProtoReflect.Descriptor instead.
 func (*DiskSize) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DiskSize) GetVolumeId() string {
@@ -3950,7 +4158,7 @@ type GuestInfo struct {
 
 func (x *GuestInfo) Reset() {
 	*x = GuestInfo{}
-	mi := &file_argon_v1_machine_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4170,7 @@ func (x *GuestInfo) String() string {
 func (*GuestInfo) ProtoMessage() {}
 
 func (x *GuestInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4183,7 @@ func (x *GuestInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestInfo.ProtoReflect.Descriptor instead.
 func (*GuestInfo) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GuestInfo) GetHostname() string {
@@ -4034,7 +4242,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x94\b\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xcb\b\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -4062,7 +4270,14 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bmax_cpus\x18\x14 \x01(\rR\amaxCpus\x12(\n" +
 	"\x10max_memory_bytes\x18\x15 \x01(\x04R\x0emaxMemoryBytes\x12\x19\n" +
 	"\bboot_url\x18\x16 \x01(\tR\abootUrl\x12,\n" +
-	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountR\x06shares\"Q\n" +
+	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountR\x06shares\x125\n" +
+	"\vdirect_boot\x18\x18 \x01(\v2\x14.argon.v1.DirectBootR\n" +
+	"directBoot\"_\n" +
+	"\n" +
+	"DirectBoot\x12\x16\n" +
+	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x16\n" +
+	"\x06initrd\x18\x02 \x01(\tR\x06initrd\x12!\n" +
+	"\fcommand_line\x18\x03 \x01(\tR\vcommandLine\"Q\n" +
 	"\n" +
 	"ShareMount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -4079,7 +4294,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"ShareGrant\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\x87\x04\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\xa7\x05\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
@@ -4094,7 +4309,12 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
 	"secureBoot\x121\n" +
-	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\"\x89\x05\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\x12:\n" +
+	"\farchitecture\x18\r \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitecture\x124\n" +
+	"\n" +
+	"hypervisor\x18\x0e \x01(\x0e2\x14.argon.v1.HypervisorR\n" +
+	"hypervisor\x12,\n" +
+	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\"\x89\x05\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -4281,7 +4501,17 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\fWorkloadKind\x12\x1d\n" +
 	"\x19WORKLOAD_KIND_UNSPECIFIED\x10\x00\x12!\n" +
 	"\x1dWORKLOAD_KIND_VIRTUAL_MACHINE\x10\x01\x12\x1b\n" +
-	"\x17WORKLOAD_KIND_CONTAINER\x10\x02*n\n" +
+	"\x17WORKLOAD_KIND_CONTAINER\x10\x02*Q\n" +
+	"\n" +
+	"Hypervisor\x12\x1a\n" +
+	"\x16HYPERVISOR_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fHYPERVISOR_QEMU\x10\x01\x12\x12\n" +
+	"\x0eHYPERVISOR_XEN\x10\x02*X\n" +
+	"\aXenMode\x12\x18\n" +
+	"\x14XEN_MODE_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vXEN_MODE_PV\x10\x01\x12\x10\n" +
+	"\fXEN_MODE_PVH\x10\x02\x12\x10\n" +
+	"\fXEN_MODE_HVM\x10\x03*n\n" +
 	"\n" +
 	"VideoModel\x12\x1b\n" +
 	"\x17VIDEO_MODEL_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -4393,144 +4623,152 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 21)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
-	(VideoModel)(0),               // 1: argon.v1.VideoModel
-	(Keyboard)(0),                 // 2: argon.v1.Keyboard
-	(Tpm)(0),                      // 3: argon.v1.Tpm
-	(SecureBoot)(0),               // 4: argon.v1.SecureBoot
-	(Iothreads)(0),                // 5: argon.v1.Iothreads
-	(Chipset)(0),                  // 6: argon.v1.Chipset
-	(DiskBus)(0),                  // 7: argon.v1.DiskBus
-	(NicModel)(0),                 // 8: argon.v1.NicModel
-	(Pointer)(0),                  // 9: argon.v1.Pointer
-	(Clock)(0),                    // 10: argon.v1.Clock
-	(BootFrom)(0),                 // 11: argon.v1.BootFrom
-	(Priority)(0),                 // 12: argon.v1.Priority
-	(RebalancePolicy)(0),          // 13: argon.v1.RebalancePolicy
-	(Firmware)(0),                 // 14: argon.v1.Firmware
-	(FailoverPolicy)(0),           // 15: argon.v1.FailoverPolicy
-	(DesiredState)(0),             // 16: argon.v1.DesiredState
-	(MigrationPhase)(0),           // 17: argon.v1.MigrationPhase
-	(MachineState)(0),             // 18: argon.v1.MachineState
-	(*Machine)(nil),               // 19: argon.v1.Machine
-	(*InstanceOf)(nil),            // 20: argon.v1.InstanceOf
-	(*TaskResult)(nil),            // 21: argon.v1.TaskResult
-	(*MachineSpec)(nil),           // 22: argon.v1.MachineSpec
-	(*ShareMount)(nil),            // 23: argon.v1.ShareMount
-	(*ServerMount)(nil),           // 24: argon.v1.ServerMount
-	(*ShareExport)(nil),           // 25: argon.v1.ShareExport
-	(*ShareGrant)(nil),            // 26: argon.v1.ShareGrant
-	(*Model)(nil),                 // 27: argon.v1.Model
-	(*Container)(nil),             // 28: argon.v1.Container
-	(*SecretRef)(nil),             // 29: argon.v1.SecretRef
-	(*Mount)(nil),                 // 30: argon.v1.Mount
-	(*HealthCheck)(nil),           // 31: argon.v1.HealthCheck
-	(*Limits)(nil),                // 32: argon.v1.Limits
-	(*PublishedPort)(nil),         // 33: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 34: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 35: argon.v1.CloudInit
-	(*MachineRun)(nil),            // 36: argon.v1.MachineRun
-	(*Resume)(nil),                // 37: argon.v1.Resume
-	(*Assignment)(nil),            // 38: argon.v1.Assignment
-	(*Hardware)(nil),              // 39: argon.v1.Hardware
-	(*Device)(nil),                // 40: argon.v1.Device
-	(*Move)(nil),                  // 41: argon.v1.Move
-	(*Migration)(nil),             // 42: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 43: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 44: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 45: argon.v1.MachineStatus
-	(*ReportedState)(nil),         // 46: argon.v1.ReportedState
-	(*DiskSize)(nil),              // 47: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 48: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 49: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 50: google.protobuf.Timestamp
-	(Acceleration)(0),             // 51: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 52: google.protobuf.Duration
-	(CpuLevel)(0),                 // 53: argon.v1.CpuLevel
+	(Hypervisor)(0),               // 1: argon.v1.Hypervisor
+	(XenMode)(0),                  // 2: argon.v1.XenMode
+	(VideoModel)(0),               // 3: argon.v1.VideoModel
+	(Keyboard)(0),                 // 4: argon.v1.Keyboard
+	(Tpm)(0),                      // 5: argon.v1.Tpm
+	(SecureBoot)(0),               // 6: argon.v1.SecureBoot
+	(Iothreads)(0),                // 7: argon.v1.Iothreads
+	(Chipset)(0),                  // 8: argon.v1.Chipset
+	(DiskBus)(0),                  // 9: argon.v1.DiskBus
+	(NicModel)(0),                 // 10: argon.v1.NicModel
+	(Pointer)(0),                  // 11: argon.v1.Pointer
+	(Clock)(0),                    // 12: argon.v1.Clock
+	(BootFrom)(0),                 // 13: argon.v1.BootFrom
+	(Priority)(0),                 // 14: argon.v1.Priority
+	(RebalancePolicy)(0),          // 15: argon.v1.RebalancePolicy
+	(Firmware)(0),                 // 16: argon.v1.Firmware
+	(FailoverPolicy)(0),           // 17: argon.v1.FailoverPolicy
+	(DesiredState)(0),             // 18: argon.v1.DesiredState
+	(MigrationPhase)(0),           // 19: argon.v1.MigrationPhase
+	(MachineState)(0),             // 20: argon.v1.MachineState
+	(*Machine)(nil),               // 21: argon.v1.Machine
+	(*InstanceOf)(nil),            // 22: argon.v1.InstanceOf
+	(*TaskResult)(nil),            // 23: argon.v1.TaskResult
+	(*MachineSpec)(nil),           // 24: argon.v1.MachineSpec
+	(*DirectBoot)(nil),            // 25: argon.v1.DirectBoot
+	(*ShareMount)(nil),            // 26: argon.v1.ShareMount
+	(*ServerMount)(nil),           // 27: argon.v1.ServerMount
+	(*ShareExport)(nil),           // 28: argon.v1.ShareExport
+	(*ShareGrant)(nil),            // 29: argon.v1.ShareGrant
+	(*Model)(nil),                 // 30: argon.v1.Model
+	(*Container)(nil),             // 31: argon.v1.Container
+	(*SecretRef)(nil),             // 32: argon.v1.SecretRef
+	(*Mount)(nil),                 // 33: argon.v1.Mount
+	(*HealthCheck)(nil),           // 34: argon.v1.HealthCheck
+	(*Limits)(nil),                // 35: argon.v1.Limits
+	(*PublishedPort)(nil),         // 36: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 37: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 38: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 39: argon.v1.MachineRun
+	(*Resume)(nil),                // 40: argon.v1.Resume
+	(*Assignment)(nil),            // 41: argon.v1.Assignment
+	(*Hardware)(nil),              // 42: argon.v1.Hardware
+	(*Device)(nil),                // 43: argon.v1.Device
+	(*Move)(nil),                  // 44: argon.v1.Move
+	(*Migration)(nil),             // 45: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 46: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 47: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 48: argon.v1.MachineStatus
+	(*ReportedState)(nil),         // 49: argon.v1.ReportedState
+	(*DiskSize)(nil),              // 50: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 51: argon.v1.GuestInfo
+	(*Meta)(nil),                  // 52: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 53: google.protobuf.Timestamp
+	(Acceleration)(0),             // 54: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 55: google.protobuf.Duration
+	(Architecture)(0),             // 56: argon.v1.Architecture
+	(CpuLevel)(0),                 // 57: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	49, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
-	22, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	36, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	38, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	45, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
-	20, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
+	52, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	24, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	39, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	41, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	48, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	22, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
 	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
-	21, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	50, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	34, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	33, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	51, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	14, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	32, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	35, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	15, // 15: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	52, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	52, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	28, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	13, // 19: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
-	12, // 20: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	27, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	23, // 22: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
-	26, // 23: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
-	6,  // 24: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	7,  // 25: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	8,  // 26: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	9,  // 27: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	10, // 28: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	11, // 29: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	1,  // 30: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	2,  // 31: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	3,  // 32: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	4,  // 33: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	5,  // 34: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	30, // 35: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	31, // 36: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	29, // 37: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	25, // 38: argon.v1.Container.export:type_name -> argon.v1.ShareExport
-	24, // 39: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
-	52, // 40: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	16, // 41: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	37, // 42: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	11, // 43: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	41, // 44: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	42, // 45: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	44, // 46: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	39, // 47: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	50, // 48: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	40, // 49: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	40, // 50: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	53, // 51: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	11, // 52: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	50, // 53: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	17, // 54: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	50, // 55: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	50, // 56: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	43, // 57: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	52, // 58: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	50, // 59: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	50, // 60: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	43, // 61: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	52, // 62: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	50, // 63: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	50, // 64: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	50, // 65: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	18, // 66: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	50, // 67: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	51, // 68: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	48, // 69: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	47, // 70: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	46, // 71: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
-	18, // 72: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	50, // 73: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	74, // [74:74] is the sub-list for method output_type
-	74, // [74:74] is the sub-list for method input_type
-	74, // [74:74] is the sub-list for extension type_name
-	74, // [74:74] is the sub-list for extension extendee
-	0,  // [0:74] is the sub-list for field type_name
+	23, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
+	53, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	37, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	36, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	54, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	16, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	35, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	38, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	17, // 15: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
+	55, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	55, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	31, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	15, // 19: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
+	14, // 20: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	30, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	26, // 22: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
+	25, // 23: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
+	29, // 24: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	8,  // 25: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	9,  // 26: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	10, // 27: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	11, // 28: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	12, // 29: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	13, // 30: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	3,  // 31: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	4,  // 32: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	5,  // 33: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	6,  // 34: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	7,  // 35: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	56, // 36: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
+	1,  // 37: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
+	2,  // 38: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
+	33, // 39: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	34, // 40: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	32, // 41: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	28, // 42: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	27, // 43: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
+	55, // 44: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	18, // 45: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	40, // 46: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	13, // 47: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	44, // 48: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	45, // 49: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	47, // 50: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	42, // 51: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	53, // 52: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	43, // 53: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	43, // 54: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	57, // 55: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	13, // 56: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	53, // 57: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	19, // 58: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	53, // 59: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	53, // 60: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	46, // 61: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	55, // 62: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	53, // 63: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	53, // 64: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	46, // 65: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	55, // 66: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	53, // 67: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	53, // 68: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	53, // 69: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	20, // 70: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	53, // 71: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	54, // 72: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	51, // 73: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	50, // 74: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	49, // 75: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
+	20, // 76: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	53, // 77: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	78, // [78:78] is the sub-list for method output_type
+	78, // [78:78] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -4545,8 +4783,8 @@ func file_argon_v1_machine_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
-			NumEnums:      19,
-			NumMessages:   30,
+			NumEnums:      21,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

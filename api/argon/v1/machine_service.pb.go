@@ -36,6 +36,10 @@ const (
 	DefinitionFormat_DEFINITION_FORMAT_LIBVIRT DefinitionFormat = 2
 	// The backup/index.yaml file of an Incus or LXD export.
 	DefinitionFormat_DEFINITION_FORMAT_INCUS DefinitionFormat = 3
+	// A Xen domain configuration; see xl.cfg(5).
+	DefinitionFormat_DEFINITION_FORMAT_XL DefinitionFormat = 4
+	// The ova.xml file of an XVA export from XenServer or XCP-ng.
+	DefinitionFormat_DEFINITION_FORMAT_XVA DefinitionFormat = 5
 )
 
 // Enum value maps for DefinitionFormat.
@@ -45,12 +49,16 @@ var (
 		1: "DEFINITION_FORMAT_PROXMOX",
 		2: "DEFINITION_FORMAT_LIBVIRT",
 		3: "DEFINITION_FORMAT_INCUS",
+		4: "DEFINITION_FORMAT_XL",
+		5: "DEFINITION_FORMAT_XVA",
 	}
 	DefinitionFormat_value = map[string]int32{
 		"DEFINITION_FORMAT_UNSPECIFIED": 0,
 		"DEFINITION_FORMAT_PROXMOX":     1,
 		"DEFINITION_FORMAT_LIBVIRT":     2,
 		"DEFINITION_FORMAT_INCUS":       3,
+		"DEFINITION_FORMAT_XL":          4,
+		"DEFINITION_FORMAT_XVA":         5,
 	}
 )
 
@@ -3626,12 +3634,15 @@ func (x *ImportMachineRequest_File) GetName() string {
 // A disk that the caller has to supply. The strings come from the definition and are untrusted.
 type ConvertMachineDefinitionResponse_Disk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The path or volume name for libvirt, or the device name for Proxmox VE.
+	// The path or volume name for libvirt and xl, the device name for Proxmox VE, or the directory
+	// in an XVA.
 	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
 	// Whether the definition declares the raw format, so that the format must not be probed.
 	Raw bool `protobuf:"varint,2,opt,name=raw,proto3" json:"raw,omitempty"`
 	// The backing file that the definition declares, if any.
 	BackingSource string `protobuf:"bytes,3,opt,name=backing_source,json=backingSource,proto3" json:"backing_source,omitempty"`
+	// The virtual size that an XVA declares.
+	SizeBytes     uint64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3685,6 +3696,13 @@ func (x *ConvertMachineDefinitionResponse_Disk) GetBackingSource() string {
 		return x.BackingSource
 	}
 	return ""
+}
+
+func (x *ConvertMachineDefinitionResponse_Disk) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
 }
 
 var File_argon_v1_machine_service_proto protoreflect.FileDescriptor
@@ -3951,20 +3969,24 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
 	"definition\x18\x02 \x01(\fB\x03\x80\x01\x01R\n" +
 	"definition\x12\x14\n" +
-	"\x05disks\x18\x03 \x03(\tR\x05disks\"\x83\x02\n" +
+	"\x05disks\x18\x03 \x03(\tR\x05disks\"\xa2\x02\n" +
 	" ConvertMachineDefinitionResponse\x12)\n" +
 	"\x04spec\x18\x01 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\x12E\n" +
-	"\x05disks\x18\x03 \x03(\v2/.argon.v1.ConvertMachineDefinitionResponse.DiskR\x05disks\x1aW\n" +
+	"\x05disks\x18\x03 \x03(\v2/.argon.v1.ConvertMachineDefinitionResponse.DiskR\x05disks\x1av\n" +
 	"\x04Disk\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x10\n" +
 	"\x03raw\x18\x02 \x01(\bR\x03raw\x12%\n" +
-	"\x0ebacking_source\x18\x03 \x01(\tR\rbackingSource*\x90\x01\n" +
+	"\x0ebacking_source\x18\x03 \x01(\tR\rbackingSource\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes*\xc5\x01\n" +
 	"\x10DefinitionFormat\x12!\n" +
 	"\x1dDEFINITION_FORMAT_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19DEFINITION_FORMAT_PROXMOX\x10\x01\x12\x1d\n" +
 	"\x19DEFINITION_FORMAT_LIBVIRT\x10\x02\x12\x1b\n" +
-	"\x17DEFINITION_FORMAT_INCUS\x10\x032\xd5\x15\n" +
+	"\x17DEFINITION_FORMAT_INCUS\x10\x03\x12\x18\n" +
+	"\x14DEFINITION_FORMAT_XL\x10\x04\x12\x19\n" +
+	"\x15DEFINITION_FORMAT_XVA\x10\x052\xd5\x15\n" +
 	"\x0eMachineService\x12c\n" +
 	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\amachine\x10\x06\x18\x01\x12b\n" +

@@ -219,8 +219,11 @@ type Resources struct {
 	// size of a volume on that disk. It is 0 if unknown. The field is set only when this message
 	// describes storage capacity.
 	LargestFileBytes uint64 `protobuf:"varint,4,opt,name=largest_file_bytes,json=largestFileBytes,proto3" json:"largest_file_bytes,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// In the capacity of a Xen server: the part of memory_bytes that is outside dom0. Xen domains can
+	// use only this part, and all other workloads only the rest.
+	XenMemoryBytes uint64 `protobuf:"varint,5,opt,name=xen_memory_bytes,json=xenMemoryBytes,proto3" json:"xen_memory_bytes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Resources) Reset() {
@@ -277,6 +280,13 @@ func (x *Resources) GetDiskBytes() uint64 {
 func (x *Resources) GetLargestFileBytes() uint64 {
 	if x != nil {
 		return x.LargestFileBytes
+	}
+	return 0
+}
+
+func (x *Resources) GetXenMemoryBytes() uint64 {
+	if x != nil {
+		return x.XenMemoryBytes
 	}
 	return 0
 }
@@ -364,13 +374,14 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"\x06Change\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\tR\x02by\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12#\n" +
-	"\rfrom_revision\x18\x03 \x01(\x03R\ffromRevision\"\x8f\x01\n" +
+	"\rfrom_revision\x18\x03 \x01(\x03R\ffromRevision\"\xb9\x01\n" +
 	"\tResources\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x03 \x01(\x04R\tdiskBytes\x12,\n" +
-	"\x12largest_file_bytes\x18\x04 \x01(\x04R\x10largestFileBytes\"`\n" +
+	"\x12largest_file_bytes\x18\x04 \x01(\x04R\x10largestFileBytes\x12(\n" +
+	"\x10xen_memory_bytes\x18\x05 \x01(\x04R\x0exenMemoryBytes\"`\n" +
 	"\bProgress\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
 	"\n" +

@@ -50,6 +50,20 @@ const (
 	Capability_CAPABILITY_CEPHFS_CLIENT Capability = 10
 	// The server has NFS-Ganesha's Ceph backend.
 	Capability_CAPABILITY_CEPHFS_GATEWAY Capability = 11
+	// The server is a Xen dom0, and can run domains in the given mode.
+	Capability_CAPABILITY_XEN_PV  Capability = 12
+	Capability_CAPABILITY_XEN_PVH Capability = 13
+	Capability_CAPABILITY_XEN_HVM Capability = 14
+	// The server has QEMU and the firmware for guests of the given architecture.
+	Capability_CAPABILITY_QEMU_X86_64  Capability = 15
+	Capability_CAPABILITY_QEMU_AARCH64 Capability = 16
+	Capability_CAPABILITY_QEMU_PPC64LE Capability = 17
+	Capability_CAPABILITY_QEMU_S390X   Capability = 18
+	Capability_CAPABILITY_QEMU_RISCV64 Capability = 19
+	Capability_CAPABILITY_QEMU_SPARC64 Capability = 20
+	Capability_CAPABILITY_QEMU_PPC     Capability = 21
+	Capability_CAPABILITY_QEMU_HPPA    Capability = 22
+	Capability_CAPABILITY_QEMU_ALPHA   Capability = 23
 )
 
 // Enum value maps for Capability.
@@ -66,6 +80,18 @@ var (
 		8:  "CAPABILITY_CEPH_SERVER",
 		10: "CAPABILITY_CEPHFS_CLIENT",
 		11: "CAPABILITY_CEPHFS_GATEWAY",
+		12: "CAPABILITY_XEN_PV",
+		13: "CAPABILITY_XEN_PVH",
+		14: "CAPABILITY_XEN_HVM",
+		15: "CAPABILITY_QEMU_X86_64",
+		16: "CAPABILITY_QEMU_AARCH64",
+		17: "CAPABILITY_QEMU_PPC64LE",
+		18: "CAPABILITY_QEMU_S390X",
+		19: "CAPABILITY_QEMU_RISCV64",
+		20: "CAPABILITY_QEMU_SPARC64",
+		21: "CAPABILITY_QEMU_PPC",
+		22: "CAPABILITY_QEMU_HPPA",
+		23: "CAPABILITY_QEMU_ALPHA",
 	}
 	Capability_value = map[string]int32{
 		"CAPABILITY_UNSPECIFIED":    0,
@@ -79,6 +105,18 @@ var (
 		"CAPABILITY_CEPH_SERVER":    8,
 		"CAPABILITY_CEPHFS_CLIENT":  10,
 		"CAPABILITY_CEPHFS_GATEWAY": 11,
+		"CAPABILITY_XEN_PV":         12,
+		"CAPABILITY_XEN_PVH":        13,
+		"CAPABILITY_XEN_HVM":        14,
+		"CAPABILITY_QEMU_X86_64":    15,
+		"CAPABILITY_QEMU_AARCH64":   16,
+		"CAPABILITY_QEMU_PPC64LE":   17,
+		"CAPABILITY_QEMU_S390X":     18,
+		"CAPABILITY_QEMU_RISCV64":   19,
+		"CAPABILITY_QEMU_SPARC64":   20,
+		"CAPABILITY_QEMU_PPC":       21,
+		"CAPABILITY_QEMU_HPPA":      22,
+		"CAPABILITY_QEMU_ALPHA":     23,
 	}
 )
 
@@ -107,6 +145,77 @@ func (x Capability) Number() protoreflect.EnumNumber {
 // Deprecated: Use Capability.Descriptor instead.
 func (Capability) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_server_proto_rawDescGZIP(), []int{0}
+}
+
+// Architecture is a CPU architecture, as named by uname(1).
+type Architecture int32
+
+const (
+	Architecture_ARCHITECTURE_UNSPECIFIED Architecture = 0
+	Architecture_ARCHITECTURE_X86_64      Architecture = 1
+	Architecture_ARCHITECTURE_AARCH64     Architecture = 2
+	Architecture_ARCHITECTURE_PPC64LE     Architecture = 3
+	Architecture_ARCHITECTURE_S390X       Architecture = 4
+	Architecture_ARCHITECTURE_RISCV64     Architecture = 5
+	Architecture_ARCHITECTURE_SPARC64     Architecture = 6
+	Architecture_ARCHITECTURE_PPC         Architecture = 7
+	Architecture_ARCHITECTURE_HPPA        Architecture = 8
+	Architecture_ARCHITECTURE_ALPHA       Architecture = 9
+)
+
+// Enum value maps for Architecture.
+var (
+	Architecture_name = map[int32]string{
+		0: "ARCHITECTURE_UNSPECIFIED",
+		1: "ARCHITECTURE_X86_64",
+		2: "ARCHITECTURE_AARCH64",
+		3: "ARCHITECTURE_PPC64LE",
+		4: "ARCHITECTURE_S390X",
+		5: "ARCHITECTURE_RISCV64",
+		6: "ARCHITECTURE_SPARC64",
+		7: "ARCHITECTURE_PPC",
+		8: "ARCHITECTURE_HPPA",
+		9: "ARCHITECTURE_ALPHA",
+	}
+	Architecture_value = map[string]int32{
+		"ARCHITECTURE_UNSPECIFIED": 0,
+		"ARCHITECTURE_X86_64":      1,
+		"ARCHITECTURE_AARCH64":     2,
+		"ARCHITECTURE_PPC64LE":     3,
+		"ARCHITECTURE_S390X":       4,
+		"ARCHITECTURE_RISCV64":     5,
+		"ARCHITECTURE_SPARC64":     6,
+		"ARCHITECTURE_PPC":         7,
+		"ARCHITECTURE_HPPA":        8,
+		"ARCHITECTURE_ALPHA":       9,
+	}
+)
+
+func (x Architecture) Enum() *Architecture {
+	p := new(Architecture)
+	*p = x
+	return p
+}
+
+func (x Architecture) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Architecture) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_server_proto_enumTypes[1].Descriptor()
+}
+
+func (Architecture) Type() protoreflect.EnumType {
+	return &file_argon_v1_server_proto_enumTypes[1]
+}
+
+func (x Architecture) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Architecture.Descriptor instead.
+func (Architecture) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
 }
 
 // Role is a function that a server may perform.
@@ -149,11 +258,11 @@ func (x Role) String() string {
 }
 
 func (Role) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
 }
 
 func (Role) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[1]
+	return &file_argon_v1_server_proto_enumTypes[2]
 }
 
 func (x Role) Number() protoreflect.EnumNumber {
@@ -162,7 +271,7 @@ func (x Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Role.Descriptor instead.
 func (Role) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
 }
 
 // VoterRole is a server's role in etcd.
@@ -204,11 +313,11 @@ func (x VoterRole) String() string {
 }
 
 func (VoterRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[3].Descriptor()
 }
 
 func (VoterRole) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[2]
+	return &file_argon_v1_server_proto_enumTypes[3]
 }
 
 func (x VoterRole) Number() protoreflect.EnumNumber {
@@ -217,7 +326,7 @@ func (x VoterRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VoterRole.Descriptor instead.
 func (VoterRole) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
 }
 
 // CpuLevel is the feature set of a guest's vCPUs: all features of the host, or an x86-64
@@ -267,11 +376,11 @@ func (x CpuLevel) String() string {
 }
 
 func (CpuLevel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[4].Descriptor()
 }
 
 func (CpuLevel) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[3]
+	return &file_argon_v1_server_proto_enumTypes[4]
 }
 
 func (x CpuLevel) Number() protoreflect.EnumNumber {
@@ -280,7 +389,7 @@ func (x CpuLevel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CpuLevel.Descriptor instead.
 func (CpuLevel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
 }
 
 // Acceleration is the way in which a guest's vCPUs are executed.
@@ -294,6 +403,8 @@ const (
 	Acceleration_ACCELERATION_TCG Acceleration = 2
 	// No virtualization: an app instance on its server's kernel.
 	Acceleration_ACCELERATION_HOST Acceleration = 3
+	// A Xen domain. Requests select Xen with Model.hypervisor instead.
+	Acceleration_ACCELERATION_XEN Acceleration = 4
 )
 
 // Enum value maps for Acceleration.
@@ -303,12 +414,14 @@ var (
 		1: "ACCELERATION_KVM",
 		2: "ACCELERATION_TCG",
 		3: "ACCELERATION_HOST",
+		4: "ACCELERATION_XEN",
 	}
 	Acceleration_value = map[string]int32{
 		"ACCELERATION_UNSPECIFIED": 0,
 		"ACCELERATION_KVM":         1,
 		"ACCELERATION_TCG":         2,
 		"ACCELERATION_HOST":        3,
+		"ACCELERATION_XEN":         4,
 	}
 )
 
@@ -323,11 +436,11 @@ func (x Acceleration) String() string {
 }
 
 func (Acceleration) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[5].Descriptor()
 }
 
 func (Acceleration) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[4]
+	return &file_argon_v1_server_proto_enumTypes[5]
 }
 
 func (x Acceleration) Number() protoreflect.EnumNumber {
@@ -336,7 +449,7 @@ func (x Acceleration) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Acceleration.Descriptor instead.
 func (Acceleration) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
 }
 
 type Server struct {
@@ -428,7 +541,9 @@ type Server struct {
 	// it is the only server or because high availability is paused. The server sets the flag before
 	// it suspends fencing, and clears the flag after it has restored fencing. None of its workloads
 	// fails over while the flag is set.
-	Unfenced      bool `protobuf:"varint,59,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
+	Unfenced bool `protobuf:"varint,59,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
+	// The architecture of the server's CPUs. Unspecified means x86-64.
+	Architecture  Architecture `protobuf:"varint,60,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -755,6 +870,13 @@ func (x *Server) GetUnfenced() bool {
 		return x.Unfenced
 	}
 	return false
+}
+
+func (x *Server) GetArchitecture() Architecture {
+	if x != nil {
+		return x.Architecture
+	}
+	return Architecture_ARCHITECTURE_UNSPECIFIED
 }
 
 // HostNic is a NIC of a server's host.
@@ -1643,7 +1765,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x99\r\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\r\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -1692,7 +1814,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\bcpu_name\x187 \x01(\tR\acpuName\x12$\n" +
 	"\x05roles\x189 \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\x128\n" +
 	"\fcapabilities\x18: \x03(\x0e2\x14.argon.v1.CapabilityR\fcapabilities\x12\x1a\n" +
-	"\bunfenced\x18; \x01(\bR\bunfencedJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"I\n" +
+	"\bunfenced\x18; \x01(\bR\bunfenced\x12:\n" +
+	"\farchitecture\x18< \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitectureJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"I\n" +
 	"\aHostNic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12\x18\n" +
@@ -1773,7 +1896,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xb0\x02\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xf0\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -1787,7 +1910,30 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x16CAPABILITY_CEPH_SERVER\x10\b\x12\x1c\n" +
 	"\x18CAPABILITY_CEPHFS_CLIENT\x10\n" +
 	"\x12\x1d\n" +
-	"\x19CAPABILITY_CEPHFS_GATEWAY\x10\v*M\n" +
+	"\x19CAPABILITY_CEPHFS_GATEWAY\x10\v\x12\x15\n" +
+	"\x11CAPABILITY_XEN_PV\x10\f\x12\x16\n" +
+	"\x12CAPABILITY_XEN_PVH\x10\r\x12\x16\n" +
+	"\x12CAPABILITY_XEN_HVM\x10\x0e\x12\x1a\n" +
+	"\x16CAPABILITY_QEMU_X86_64\x10\x0f\x12\x1b\n" +
+	"\x17CAPABILITY_QEMU_AARCH64\x10\x10\x12\x1b\n" +
+	"\x17CAPABILITY_QEMU_PPC64LE\x10\x11\x12\x19\n" +
+	"\x15CAPABILITY_QEMU_S390X\x10\x12\x12\x1b\n" +
+	"\x17CAPABILITY_QEMU_RISCV64\x10\x13\x12\x1b\n" +
+	"\x17CAPABILITY_QEMU_SPARC64\x10\x14\x12\x17\n" +
+	"\x13CAPABILITY_QEMU_PPC\x10\x15\x12\x18\n" +
+	"\x14CAPABILITY_QEMU_HPPA\x10\x16\x12\x19\n" +
+	"\x15CAPABILITY_QEMU_ALPHA\x10\x17*\x8a\x02\n" +
+	"\fArchitecture\x12\x1c\n" +
+	"\x18ARCHITECTURE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13ARCHITECTURE_X86_64\x10\x01\x12\x18\n" +
+	"\x14ARCHITECTURE_AARCH64\x10\x02\x12\x18\n" +
+	"\x14ARCHITECTURE_PPC64LE\x10\x03\x12\x16\n" +
+	"\x12ARCHITECTURE_S390X\x10\x04\x12\x18\n" +
+	"\x14ARCHITECTURE_RISCV64\x10\x05\x12\x18\n" +
+	"\x14ARCHITECTURE_SPARC64\x10\x06\x12\x14\n" +
+	"\x10ARCHITECTURE_PPC\x10\a\x12\x15\n" +
+	"\x11ARCHITECTURE_HPPA\x10\b\x12\x16\n" +
+	"\x12ARCHITECTURE_ALPHA\x10\t*M\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +
@@ -1805,12 +1951,13 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\fCPU_LEVEL_V1\x10\x02\x12\x10\n" +
 	"\fCPU_LEVEL_V2\x10\x03\x12\x10\n" +
 	"\fCPU_LEVEL_V3\x10\x04\x12\x10\n" +
-	"\fCPU_LEVEL_V4\x10\x05*o\n" +
+	"\fCPU_LEVEL_V4\x10\x05*\x85\x01\n" +
 	"\fAcceleration\x12\x1c\n" +
 	"\x18ACCELERATION_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10ACCELERATION_KVM\x10\x01\x12\x14\n" +
 	"\x10ACCELERATION_TCG\x10\x02\x12\x15\n" +
-	"\x11ACCELERATION_HOST\x10\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x11ACCELERATION_HOST\x10\x03\x12\x14\n" +
+	"\x10ACCELERATION_XEN\x10\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_server_proto_rawDescOnce sync.Once
@@ -1824,62 +1971,64 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_proto_rawDescData
 }
 
-var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
 var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_argon_v1_server_proto_goTypes = []any{
 	(Capability)(0),               // 0: argon.v1.Capability
-	(Role)(0),                     // 1: argon.v1.Role
-	(VoterRole)(0),                // 2: argon.v1.VoterRole
-	(CpuLevel)(0),                 // 3: argon.v1.CpuLevel
-	(Acceleration)(0),             // 4: argon.v1.Acceleration
-	(*Server)(nil),                // 5: argon.v1.Server
-	(*HostNic)(nil),               // 6: argon.v1.HostNic
-	(*Encryption)(nil),            // 7: argon.v1.Encryption
-	(*Disk)(nil),                  // 8: argon.v1.Disk
-	(*DiskUsage)(nil),             // 9: argon.v1.DiskUsage
-	(*ClosedPort)(nil),            // 10: argon.v1.ClosedPort
-	(*Drain)(nil),                 // 11: argon.v1.Drain
-	(*ServerStop)(nil),            // 12: argon.v1.ServerStop
-	(*Lease)(nil),                 // 13: argon.v1.Lease
-	(*Usage)(nil),                 // 14: argon.v1.Usage
-	(*ShareUsage)(nil),            // 15: argon.v1.ShareUsage
-	(*WorkloadUsage)(nil),         // 16: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 17: argon.v1.Meta
-	(*Resources)(nil),             // 18: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 21: argon.v1.ReplicaUsage
+	(Architecture)(0),             // 1: argon.v1.Architecture
+	(Role)(0),                     // 2: argon.v1.Role
+	(VoterRole)(0),                // 3: argon.v1.VoterRole
+	(CpuLevel)(0),                 // 4: argon.v1.CpuLevel
+	(Acceleration)(0),             // 5: argon.v1.Acceleration
+	(*Server)(nil),                // 6: argon.v1.Server
+	(*HostNic)(nil),               // 7: argon.v1.HostNic
+	(*Encryption)(nil),            // 8: argon.v1.Encryption
+	(*Disk)(nil),                  // 9: argon.v1.Disk
+	(*DiskUsage)(nil),             // 10: argon.v1.DiskUsage
+	(*ClosedPort)(nil),            // 11: argon.v1.ClosedPort
+	(*Drain)(nil),                 // 12: argon.v1.Drain
+	(*ServerStop)(nil),            // 13: argon.v1.ServerStop
+	(*Lease)(nil),                 // 14: argon.v1.Lease
+	(*Usage)(nil),                 // 15: argon.v1.Usage
+	(*ShareUsage)(nil),            // 16: argon.v1.ShareUsage
+	(*WorkloadUsage)(nil),         // 17: argon.v1.WorkloadUsage
+	(*Meta)(nil),                  // 18: argon.v1.Meta
+	(*Resources)(nil),             // 19: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 22: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	17, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
-	2,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	18, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	18, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
-	4,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
-	11, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
-	12, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
-	19, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
-	8,  // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
-	10, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
-	7,  // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	6,  // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
-	3,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
-	1,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
+	18, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	3,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
+	19, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	19, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	5,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
+	12, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
+	13, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
+	20, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	9,  // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
+	11, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
+	8,  // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
+	7,  // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
+	4,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
+	2,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
 	0,  // 14: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
-	19, // 15: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	19, // 16: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	19, // 17: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	20, // 18: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	19, // 19: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	21, // 20: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	16, // 21: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	9,  // 22: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	15, // 23: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	1,  // 15: argon.v1.Server.architecture:type_name -> argon.v1.Architecture
+	20, // 16: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	20, // 17: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	20, // 18: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	21, // 19: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	20, // 20: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	22, // 21: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	17, // 22: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	10, // 23: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	16, // 24: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -1894,7 +2043,7 @@ func file_argon_v1_server_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
-			NumEnums:      5,
+			NumEnums:      6,
 			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,

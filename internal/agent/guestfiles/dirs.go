@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
+	"github.com/argon-cluster/argon/internal/hypervisor/serial"
 )
 
 // Dirs manages guest directories. It implements agent/machine.Dirs.
@@ -53,7 +53,7 @@ const maxRetainedConsoleBytes = 64 << 10
 // failure to save the log, for example on a full disk, loses only the log.
 func (d Dirs) Remove(guestID, machineID string) {
 	dir := d.Guest(guestID)
-	if log, err := qemu.ConsoleLog(dir); err == nil && len(log) > 0 && os.MkdirAll(d.consoles(), 0o700) == nil {
+	if log, err := serial.ReadLog(dir); err == nil && len(log) > 0 && os.MkdirAll(d.consoles(), 0o700) == nil {
 		_ = renameio.WriteFile(d.console(machineID), log[max(0, len(log)-maxRetainedConsoleBytes):], 0o600)
 	}
 	_ = os.RemoveAll(dir)

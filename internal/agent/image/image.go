@@ -80,13 +80,13 @@ func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, u
 	return noImageStep
 }
 
-// imagesToRun returns the IDs of the images used by the app instances that run on the server or
+// imagesToRun returns the IDs of the images used by the workloads that run on the server or
 // that last ran there.
 func imagesToRun(st *catalog.State, serverID string) map[string]bool {
 	ids := map[string]bool{}
 	for _, machines := range []iter.Seq[*argonv1.Machine]{st.MachinesOn(serverID), st.MachinesLastOn(serverID)} {
 		for m := range machines {
-			if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
+			for _, id := range st.ImagesToRun(m) {
 				ids[id] = true
 			}
 		}

@@ -8,11 +8,13 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/bootdisk"
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
@@ -105,24 +107,33 @@ func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (roo
 }
 
 // Pack implements image.Apps.
-func (p Apps) Pack(path, name string, w io.Writer) error {
+func (p Apps) Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error) {
 	limit, err := newUnpackLimit(p.settings(), p.spool)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	img, err := rootfs.Load(path, rootfs.LoadOptions{Name: name, Spool: p.spool, MaxSpoolBytes: limit.bytes})
+	found, err := writeAll(w, wanted, func(architecture string) (*rootfs.Image, error) {
+		return rootfs.Load(path, rootfs.LoadOptions{Architecture: architecture, Name: name, Spool: p.spool, MaxSpoolBytes: limit.bytes})
+	})
 	if err != nil {
-		return limit.explain(err)
+		return nil, limit.explain(err)
 	}
-	defer img.Close()
-	return img.Write(w)
+	return found, nil
 }
 
 // Pull implements image.Apps.
-func (p Apps) Pull(ctx context.Context, reference string, w io.Writer) error {
-	img, err := rootfs.Pull(ctx, reference, p.transport)
-	if err != nil {
-		return err
+func (p Apps) Pull(ctx context.Context, reference string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error) {
+	return writeAll(w, wanted, func(architecture string) (*rootfs.Image, error) {
+		return rootfs.Pull(ctx, reference, architecture, p.transport)
+	})
+}
+
+// writeAll is like rootfs.WriteAll, with the API's names for architectures.
+func writeAll(w io.Writer, wanted []argonv1.Architecture, open func(string) (*rootfs.Image, error)) ([]argonv1.Architecture, error) {
+	var names []string
+	for _, a := range wanted {
+		names = append(names, record.GoArchitecture(a))
 	}
-	return img.Write(w)
+	found, err := rootfs.WriteAll(w, names, open)
+	return slices.DeleteFunc(slices.Clone(wanted), func(a argonv1.Architecture) bool { return !slices.Contains(found, record.GoArchitecture(a)) }), err
 }

@@ -23,7 +23,7 @@ type Ports interface {
 type Networks interface {
 	// Plug creates the host side of an interface that is attached to a network. The caller closes
 	// the device once the guest has it.
-	Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error)
+	Plug(m *argonv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error)
 	// Release withdraws a machine's floating IPs from this server before the machine migrates. If
 	// the migration fails, this server serves those addresses again.
 	Release(m *argonv1.Machine) error

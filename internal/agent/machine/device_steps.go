@@ -246,7 +246,7 @@ func (hp *hotplug) plugDisk(ctx context.Context, m *argonv1.Machine, g *guest, i
 
 func (hp *hotplug) plugNIC(ctx context.Context, m *argonv1.Machine, g *guest, mac string) error {
 	return hp.plugDevice(ctx, m, g, mac, hypervisor.MaxNetworks, nicList, func(ctx context.Context, d *argonv1.Device) error {
-		n, err := hp.launcher.connect(m, d)
+		n, err := hp.launcher.connect(m, d, g.networkKind())
 		if err != nil {
 			return err
 		}

@@ -12,9 +12,9 @@ import (
 // This file sets up the network interfaces of guests.
 
 // plug connects the machine's NICs and adds them to the guest spec.
-func (l *launcher) plug(spec *hypervisor.Spec, m *argonv1.Machine, h *argonv1.Hardware) error {
+func (l *launcher) plug(spec *hypervisor.Spec, m *argonv1.Machine, h *argonv1.Hardware, kind hypervisor.NetworkKind) error {
 	for _, d := range h.GetNetworks() {
-		n, err := l.connect(m, d)
+		n, err := l.connect(m, d, kind)
 		if err != nil {
 			return err
 		}
@@ -25,14 +25,14 @@ func (l *launcher) plug(spec *hypervisor.Spec, m *argonv1.Machine, h *argonv1.Ha
 
 // connect sets up one NIC. A NIC that belongs to no network uses the hypervisor's user-mode
 // networking.
-func (l *launcher) connect(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Network, error) {
+func (l *launcher) connect(m *argonv1.Machine, d *argonv1.Device, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
 	n := hypervisor.Network{MAC: d.GetId()}
 	i := slices.IndexFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool {
 		return i.GetMac() == d.GetId() && i.GetNetworkId() != ""
 	})
 	if i >= 0 {
 		var err error
-		if n, err = l.networks.Plug(m, m.GetSpec().GetNetworks()[i]); err != nil {
+		if n, err = l.networks.Plug(m, m.GetSpec().GetNetworks()[i], kind); err != nil {
 			return n, fmt.Errorf("connect NIC %s: %w", d.GetId(), err)
 		}
 	}
@@ -52,4 +52,12 @@ func closeDevices(networks ...hypervisor.Network) {
 			n.Drop()
 		}
 	}
+}
+
+// networkKind returns the kind of host device through which the guest's driver joins a network.
+func (g *guest) networkKind() hypervisor.NetworkKind {
+	if g.driver != nil && slices.Contains(g.driver.Capabilities().Networks, hypervisor.Veth) {
+		return hypervisor.Veth
+	}
+	return hypervisor.Tap
 }

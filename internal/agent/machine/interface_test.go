@@ -14,7 +14,7 @@ import (
 
 type fakeNetworks func(networkID string) (*os.File, error)
 
-func (f fakeNetworks) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
+func (f fakeNetworks) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface, _ hypervisor.NetworkKind) (hypervisor.Network, error) {
 	device, err := f(i.GetNetworkId())
 	return hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), Device: device}, err
 }
@@ -36,14 +36,14 @@ func TestPlug(t *testing.T) {
 	m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b", NetworkId: "shop"}, {Mac: "c", NetworkId: "none"}}}}
 	h := &argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a"}, {Id: "b", Slot: 4}}}
 	var spec hypervisor.Spec
-	err := a.launcher.plug(&spec, m, h)
+	err := a.launcher.plug(&spec, m, h, hypervisor.Tap)
 	if err != nil || len(spec.Networks) != 2 || spec.Networks[0].Kind != hypervisor.UserMode || spec.Networks[1].Kind != hypervisor.Tap || spec.Networks[1].Slot != 4 {
 		t.Fatalf("plug() = %+v, %v", spec.Networks, err)
 	}
 	closeDevices(spec.Networks...)
 	h.Networks = append(h.Networks, &argonv1.Device{Id: "c", Slot: 5})
 	spec = hypervisor.Spec{}
-	if err := a.launcher.plug(&spec, m, h); err == nil {
+	if err := a.launcher.plug(&spec, m, h, hypervisor.Tap); err == nil {
 		t.Error("plug succeeded although a NIC could not be connected")
 	}
 	closeDevices(spec.Networks...)

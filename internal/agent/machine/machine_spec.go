@@ -19,12 +19,13 @@ import (
 // launcher prepares the directory, ports, disks and NICs of a new guest, and releases them afterwards.
 type launcher struct {
 	reconcile.Env
-	table    *guestTable
-	volumes  Volumes
-	ports    Ports
-	networks Networks
-	dirs     Dirs
-	seeds    Seeds
+	table     *guestTable
+	volumes   Volumes
+	ports     Ports
+	networks  Networks
+	dirs      Dirs
+	seeds     Seeds
+	imagePath func(id string) string
 }
 
 // hardwareOn returns a function that computes the hardware of a guest that boots now with the given
@@ -38,7 +39,10 @@ func (l *launcher) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machi
 			is := l.View.State().Volumes.Get(d.GetId()).GetMedium()
 			h.CdDrive, h.FloppyDrive = h.CdDrive || is == argonv1.Medium_MEDIUM_CD, h.FloppyDrive || is == argonv1.Medium_MEDIUM_FLOPPY
 		}
-		if st := l.View.State(); accel == hypervisor.KVM {
+		switch st := l.View.State(); {
+		case accel == hypervisor.Xen, accel == hypervisor.KVM && !hardware.BoardOf(m.GetSpec().GetModel().GetArchitecture()).IsPC():
+			record.SetProcessor(h, argonv1.CpuLevel_CPU_LEVEL_HOST, st.Servers.Get(l.ServerID))
+		case accel == hypervisor.KVM:
 			record.SetProcessor(h, record.EffectiveCPULevel(st.Cluster.GetSettings(), st.Servers.Values()), st.Servers.Get(l.ServerID))
 			h.CpuModel = st.Cluster.GetSettings().GetCpuModel()
 		}
@@ -78,9 +82,25 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 	if spec.Disks, err = l.disksOf(m, h); err != nil {
 		return hypervisor.Spec{}, err
 	}
+	if spec.Kernel, err = l.kernelOf(m); err != nil {
+		return hypervisor.Spec{}, err
+	}
 	// Connect the NICs last, because plug opens devices that the caller must close.
-	err = l.plug(&spec, m, h)
+	err = l.plug(&spec, m, h, g.networkKind())
 	return spec, err
+}
+
+// kernelOf returns the local files for a machine's direct kernel boot, if it has one.
+func (l *launcher) kernelOf(m *argonv1.Machine) (hypervisor.Kernel, error) {
+	var paths [2]string
+	for n, name := range record.BootImages(m) {
+		i := catalog.Named(&l.View.State().Images, name)
+		if i == nil {
+			return hypervisor.Kernel{}, fmt.Errorf("image %s for direct kernel boot no longer exists", name)
+		}
+		paths[n] = l.imagePath(i.GetMeta().GetId())
+	}
+	return hypervisor.Kernel{Path: paths[0], Initrd: paths[1], CommandLine: m.GetSpec().GetDirectBoot().GetCommandLine()}, nil
 }
 
 // disksOf returns the disks of a machine's guest.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // This file executes the steps that machine.go and status.go choose.
@@ -203,10 +205,14 @@ func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) ma
 // missingPrerequisite describes what this server still needs before it can run a machine. It
 // returns "" if nothing is missing.
 func (p *Pass) missingPrerequisite(m *argonv1.Machine) string {
-	if id := m.GetSpec().GetContainer().GetImageId(); record.IsContainer(m) {
-		if id != "" && !p.images.Has(id) {
-			return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
+	if record.IsContainer(m) || m.GetSpec().GetDirectBoot() != nil {
+		for _, id := range p.plan.State.ImagesToRun(m) {
+			if !p.images.Has(id) {
+				return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
+			}
 		}
+	}
+	if record.IsContainer(m) {
 		return ""
 	}
 	_, failure := p.plan.Failure("probe")
@@ -277,6 +283,12 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 	rc.table.mu.Lock()
 	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.recheck, g.info = true, true, true, true, true, m.GetStatus().GetGuest()
 	g.hardware.reported = m.GetStatus().GetDiskSizes()
+	// Migrations and checkpoints need the acceleration. The status lacks it if the previous daemon
+	// exited just after it had started the guest.
+	g.acceleration = hypervisor.Acceleration(record.FormatEnum(m.GetStatus().GetAcceleration()))
+	if slices.Contains(g.driver.Capabilities().Kinds, hypervisor.KindXenDomain) {
+		g.acceleration = hypervisor.Xen
+	}
 	if status.State == hypervisor.Receiving || status.Reason == hypervisor.ByRequest {
 		_ = rc.table.transition(g, receiveBegan, "") // The job that paused the guest no longer exists.
 	}
@@ -313,34 +325,54 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	return fmt.Errorf("start guest: %w", err)
 }
 
-// kindOf returns the hypervisor.Kind of a machine: container or VM.
-func kindOf(m *argonv1.Machine) hypervisor.Kind {
-	if record.IsContainer(m) {
+// kindOf returns the kind of guest that runs with the given acceleration.
+func kindOf(a hypervisor.Acceleration) hypervisor.Kind {
+	switch a {
+	case hypervisor.Host:
 		return hypervisor.KindContainer
+	case hypervisor.Xen:
+		return hypervisor.KindXenDomain
 	}
 	return hypervisor.KindVM
 }
 
 // driverFor returns the driver and the acceleration with which this server runs a machine.
 func (rc *Reconciler) driverFor(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
-	driver := rc.drivers.For(kindOf(m))
-	if driver == nil {
-		return nil, "", fmt.Errorf("this server has no driver that can run a %s", kindOf(m))
-	}
-	if record.IsContainer(m) {
-		return driver, hypervisor.Host, nil
-	}
-	probe, err := rc.probed()
+	accel, err := rc.accelerationFor(m)
 	if err != nil {
 		return nil, "", err
 	}
+	driver := rc.drivers.For(kindOf(accel))
+	if driver == nil {
+		return nil, "", fmt.Errorf("this server has no driver that can run a %s", kindOf(accel))
+	}
+	return driver, accel, nil
+}
+
+// accelerationFor returns the acceleration with which this server boots a machine.
+func (rc *Reconciler) accelerationFor(m *argonv1.Machine) (hypervisor.Acceleration, error) {
+	platform, server := hardware.PlatformOf(m.GetSpec()), rc.View.State().Servers.Get(rc.ServerID)
+	switch {
+	case record.IsContainer(m):
+		return hypervisor.Host, nil
+	case platform.OnlyXen || platform.UsesXen(server):
+		return hypervisor.Xen, nil
+	case !platform.Native(server):
+		return hypervisor.TCG, nil
+	}
+	probe, err := rc.probed()
+	if err != nil {
+		return "", err
+	}
 	switch want := hypervisor.Acceleration(record.FormatEnum(m.GetSpec().GetAcceleration())); {
 	case want == hypervisor.TCG:
-		return driver, want, nil
+		return want, nil
+	case want != hypervisor.KVM && probe.Acceleration == hypervisor.Xen: // Dom0 has no KVM.
+		return hypervisor.TCG, nil
 	case want == hypervisor.KVM && probe.Acceleration != hypervisor.KVM:
-		return nil, "", fmt.Errorf("the machine requires KVM, which is unavailable on this server: %s", probe.Reason)
+		return "", fmt.Errorf("the machine requires KVM, which is unavailable on this server: %s", probe.Reason)
 	}
-	return driver, probe.Acceleration, nil
+	return probe.Acceleration, nil
 }
 
 // limit applies resource limits to a guest. If the server or the guest does not support a limit,

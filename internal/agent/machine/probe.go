@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ func (p *Pass) planProbe() {
 }
 
 func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Server) error {
-	driver := rc.drivers.For(hypervisor.KindVM)
+	driver := cmp.Or(rc.drivers.For(hypervisor.KindXenDomain), rc.drivers.For(hypervisor.KindVM))
 	if driver == nil {
 		return errors.New("detect hardware acceleration: this server has no driver for virtual machines")
 	}

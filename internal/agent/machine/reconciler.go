@@ -37,6 +37,8 @@ type Options struct {
 	Networks Networks
 	Dirs     Dirs
 	Seeds    Seeds
+	// ImagePath returns the path of this server's copy of an image.
+	ImagePath func(id string) string
 	// Hypervisors holds the drivers that run this server's workloads.
 	Hypervisors hypervisor.Registry
 	Transport   Transport
@@ -64,7 +66,7 @@ type Reconciler struct {
 // New returns a Reconciler. Call Scan before the first pass.
 func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
 	t := &guestTable{Env: env, jobs: jobs, machines: map[string]*machine{}, consoles: map[string]bool{}}
-	l := &launcher{Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds}
+	l := &launcher{Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds, imagePath: o.ImagePath}
 	hp := &hotplug{Env: env, table: t, launcher: l, volumes: o.Volumes}
 	return &Reconciler{
 		Env: env, jobs: jobs, ports: o.Ports, dirs: o.Dirs, drivers: o.Hypervisors, startLimit: o.StartLimit,

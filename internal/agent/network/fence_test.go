@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
@@ -78,7 +79,7 @@ func newFloatingIPFixture(t *testing.T) floatingIPFixture {
 	})
 	h.Do(func() error {
 		err := errors.Join(netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}), networktest.End{Name: "br0", Address: "192.0.2.1/24"}.Up())
-		_, plugErr := n.Plug(web, nic)
+		_, plugErr := n.Plug(web, nic, hypervisor.Tap)
 		return errors.Join(err, plugErr)
 	})
 	return floatingIPFixture{h: h, n: n, store: store, gate: gate, id: address.GetMeta().GetId(), site: site, must: must}

@@ -14,7 +14,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/bgp"
@@ -265,9 +264,9 @@ func (n *Reconciler) SupportsVLANs() bool { return n.vlans() == nil }
 func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }
 
 // Plug implements agent/machine.Networks.
-func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface) (hypervisor.Network, error) {
-	if record.IsContainer(m) {
-		is, err := n.plugContainer(m, i)
+func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
+	if kind == hypervisor.Veth {
+		is, err := n.plugVeth(m, i)
 		is.MTU = n.mtu(i)
 		return is, err
 	}
@@ -297,8 +296,8 @@ func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
 	return layout.MTU
 }
 
-// plugContainer creates the veth end for an interface of an app instance.
-func (n *Reconciler) plugContainer(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
+// plugVeth creates the veth end for an interface of an app instance or a Xen domain.
+func (n *Reconciler) plugVeth(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
 	is = hypervisor.Network{Kind: hypervisor.Veth, MAC: i.GetMac()}
 	network := n.view.State().Networks.Get(i.GetNetworkId())
 	is.Domain = network.GetMeta().GetName() + "." + dhcp.Domain

@@ -99,7 +99,7 @@ func report(s, now *argonv1.Server) {
 	s.Nics, s.Encryption = now.GetNics(), now.GetEncryption()
 	s.HostAddresses = now.GetHostAddresses()
 	s.BusyPercent = now.GetBusyPercent()
-	s.CpuLevel, s.CpuName = now.GetCpuLevel(), now.GetCpuName()
+	s.Architecture, s.CpuLevel, s.CpuName = now.GetArchitecture(), now.GetCpuLevel(), now.GetCpuName()
 }
 
 // reportDiffers reports whether a server's record is out of date. The record is out of date if

@@ -55,7 +55,7 @@ func EffectiveCPULevel(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) a
 	}
 	all := maxCPULevel
 	for s := range servers {
-		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && HasRole(s, RoleCompute) {
+		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && HasRole(s, RoleCompute) && ServerArchitecture(s) == X86 {
 			all = min(all, max(s.GetCpuLevel(), minCPULevel)) // an unknown level counts as the lowest
 		}
 	}

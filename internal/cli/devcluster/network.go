@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -239,13 +240,13 @@ func ip(ctx context.Context, args ...string) error {
 }
 
 // AddTap connects a new tap device to the main network, and returns the IPv4 address that is
-// reserved for an emulated host behind it. The device is in the namespace of [Cluster.AtClients].
-func (c *Cluster) AddTap(ctx context.Context, name string) (address string, err error) {
+// reserved for the nth emulated host. The device is in the namespace of [Cluster.AtClients].
+func (c *Cluster) AddTap(ctx context.Context, name string, n int) (address string, err error) {
 	if c.network == nil {
 		return "", fmt.Errorf("add tap device %s: the cluster has no network namespaces", name)
 	}
 	if err := ip(ctx, "-n", c.network.outside(), "tuntap", "add", name, "mode", "tap"); err != nil {
 		return "", err
 	}
-	return netnsPrefix + "253", ip(ctx, "-n", c.network.outside(), "link", "set", name, "master", mainBridge, "up")
+	return netnsPrefix + strconv.Itoa(253-n), ip(ctx, "-n", c.network.outside(), "link", "set", name, "master", mainBridge, "up")
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -21,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
@@ -50,10 +52,15 @@ become the defaults for machines that are created from the image.`,
 		ValidArgsFunction: completion.ThenFiles(sess, nil),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", "image format: "+strings.Join(transfer.ImageFormats, ", ")+" (default: autodetected)")
-	completion.Words(cmd, "format", transfer.ImageFormats...)
+	cmd.Flags().StringVar(&header.Format, "format", "", "image format: "+strings.Join(transfer.ImageFormats, ", ")+", or kernel or initrd for direct kernel boot (default: autodetected)")
+	completion.Words(cmd, "format", slices.Concat(transfer.ImageFormats, bootFormats)...)
+	cmd.Flags().Var((*cliflag.Architecture)(&header.Architecture), "arch", "CPU architecture of the image, such as aarch64 (default: detected where possible)")
+	completion.Words(cmd, "arch", cliflag.Architectures()...)
 	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "expected SHA-256 checksum of the file; the import fails on a mismatch")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if slices.Contains(bootFormats, header.Format) {
+			return nil
+		}
 		return transfer.CheckImageFormat(cmd, header.Format)
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -73,6 +80,9 @@ become the defaults for machines that are created from the image.`,
 	})
 	return cmd
 }
+
+// bootFormats are the image formats for direct kernel boot.
+var bootFormats = []string{string(image.Kernel), string(image.Initrd)}
 
 // Open opens the source of a disk image and fills in the header's source fields. For a URL the
 // reader is empty, because the server downloads the image.
@@ -170,6 +180,9 @@ func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
 				on = append(on, name)
 			}
 			return output.Plain(strings.Join(on, ", "))
+		}},
+		{Name: "architecture", Value: func(i image) output.Cell {
+			return output.Plain(cmp.Or(record.FormatArchitectures(i.GetArchitectures()), "unknown"))
 		}},
 		{Name: "machine", Value: func(i image) output.Cell { return output.Plain(formatHints(i.GetHints())) }},
 		{Name: "disk sha256", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()) }},

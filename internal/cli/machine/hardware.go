@@ -1,7 +1,9 @@
 package machine
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -81,6 +83,12 @@ func (h *modelFlags) fields() []specField {
 
 // formatModel summarizes a machine's hardware in one line.
 func formatModel(m *argonv1.Model) string {
+	if board := hardware.BoardOf(m.GetArchitecture()); !board.IsPC() {
+		return fmt.Sprintf("%s: disks on %s, NIC %s", record.FormatEnum(board.Architecture), hardware.Bus(m), cmp.Or(board.NIC, "virtio"))
+	}
+	if m.GetHypervisor() == argonv1.Hypervisor_HYPERVISOR_XEN {
+		return "Xen disks and NICs"
+	}
 	whole := hardware.Resolve(m)
 	parts := []string{record.FormatEnum(whole.GetChipset()), "disks on " + record.FormatEnum(whole.GetDiskBus()), "NIC " + record.FormatEnum(whole.GetNic())}
 	if hardware.Iothreads(m) {

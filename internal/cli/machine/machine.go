@@ -154,8 +154,11 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "acceleration", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration()))
 	}},
+	{Name: "hypervisor", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(formatHypervisor(v.GetMachine().GetSpec()))
+	}},
 	{Name: "firmware", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetFirmware()))
+		return output.Plain(formatFirmware(v.GetMachine().GetSpec()))
 	}},
 	{Name: "hardware", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatModel(v.GetMachine().GetSpec().GetModel()))

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -35,6 +36,7 @@ type specFlags struct {
 	priority               string
 	antiAffinity, affinity string
 	model                  modelFlags
+	platform               platformFlags
 	maxCPUs                uint32
 	maxMemory              cliflag.WholeSize
 	bootURL                string
@@ -76,6 +78,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.Var(&s.maxMemory, "max-memory", "maximum memory size that hot-plug can give the running machine")
 	f.StringVar(&s.bootURL, "boot-url", "", "`URL` of the network boot (PXE) file that Argon offers by DHCP")
 	s.model.add(cmd)
+	s.platform.add(cmd)
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
 	completion.Words(cmd, "firmware", "bios", "uefi")
@@ -94,7 +97,7 @@ func (s *specFlags) fields() []specField {
 	put := func(to func(*argonv1.MachineSpec)) func(*argonv1.MachineSpec) error {
 		return func(m *argonv1.MachineSpec) error { to(m); return nil }
 	}
-	return append(s.model.fields(), []specField{
+	return slices.Concat(s.model.fields(), s.platform.fields(), []specField{
 		{"cpus", "cpus", put(func(m *argonv1.MachineSpec) { m.Cpus = s.cpus })},
 		{"memory", "memory_bytes", put(func(m *argonv1.MachineSpec) { m.MemoryBytes = s.memory.Bytes })},
 		{"max-cpus", "max_cpus", put(func(m *argonv1.MachineSpec) { m.MaxCpus = s.maxCPUs })},
@@ -145,7 +148,7 @@ func (s *specFlags) fields() []specField {
 		{"anti-affinity", "anti_affinity", put(func(m *argonv1.MachineSpec) { m.AntiAffinity = s.antiAffinity })},
 		{"affinity", "affinity", put(func(m *argonv1.MachineSpec) { m.Affinity = s.affinity })},
 		{"keep", "checkpoints_kept", put(func(m *argonv1.MachineSpec) { m.CheckpointsKept = s.kept })},
-	}...)
+	})
 }
 
 // read returns a MachineSpec that holds the values of the flags that the user gave. It also returns

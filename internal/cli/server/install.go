@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"strings"
 	"time"
 
@@ -11,9 +12,14 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/install"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // startupTimeout is how long a newly started server may take to respond.
@@ -25,7 +31,10 @@ type installFlags struct {
 	join, token                        string
 	cluster, name, zone, address, data string
 	witness                            bool
-	completion, ceph                   string
+	completion, ceph, hypervisor       string
+	emulators                          []string
+	// packages are the Debian packages of the emulators.
+	packages []install.Dependency
 }
 
 func installCommand(sess *session.Session) *cobra.Command {
@@ -53,6 +62,10 @@ the executable from the cluster.`,
 	flags.StringVar(&n.join, "join", "", "join the cluster of the server at `ADDRESS`")
 	flags.StringVar(&n.token, "token", "-", "join token, or - to read it from standard input")
 	flags.StringVar(&n.ceph, "ceph", "", "also install Ceph's packages for this `ROLE`: client (use Ceph stores) or server (also run Ceph's daemons)")
+	flags.StringVar(&n.hypervisor, "hypervisor", "qemu", "hypervisor to install: qemu, or xen, which takes effect after a reboot")
+	flags.StringSliceVar(&n.emulators, "emulator", nil, "also install QEMU and the firmware for machines of these `ARCHITECTURES`, such as aarch64,s390x")
+	completion.Words(cmd, "hypervisor", "qemu", "xen")
+	completion.Words(cmd, "emulator", cliflag.Architectures()...)
 	AddJoinFlags(cmd, &n.name, &n.zone, &n.address, &n.data, &n.witness)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
@@ -65,7 +78,7 @@ the executable from the cluster.`,
 		case !n.init && flags.Changed("cluster-name"):
 			return command.Usagef(cmd, "--cluster-name requires --init")
 		}
-		return nil
+		return n.checkHypervisors(cmd)
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var script strings.Builder
@@ -76,6 +89,29 @@ the executable from the cluster.`,
 		return installServer(cmd.Context(), sess, n)
 	}
 	return cmd
+}
+
+// checkHypervisors validates --hypervisor and --emulator, and sets n.packages.
+func (n *installFlags) checkHypervisors(cmd *cobra.Command) error {
+	switch xen := n.hypervisor == "xen"; {
+	case !xen && n.hypervisor != "qemu":
+		return command.Usagef(cmd, "invalid --hypervisor %q (want qemu or xen)", n.hypervisor)
+	case xen && host.Architecture() != record.X86:
+		return command.Usagef(cmd, "--hypervisor xen requires an x86-64 host")
+	case n.witness && (xen || len(n.emulators) > 0):
+		return command.Usagef(cmd, "a witness runs no machines, so it needs no --hypervisor or --emulator")
+	}
+	for _, name := range append(n.emulators, runtime.GOARCH) {
+		var a cliflag.Architecture
+		if err := a.Set(name); err != nil {
+			return command.Usagef(cmd, "invalid --emulator %q (%v)", name, err)
+		}
+		board := hardware.BoardOf(argonv1.Architecture(a))
+		for i, pkg := range board.Packages {
+			n.packages = append(n.packages, install.Dependency{File: []string{board.Emulator, board.FirmwareFile}[i], Package: pkg})
+		}
+	}
+	return nil
 }
 
 // installServer installs and starts the server, and creates or joins a cluster if requested.
@@ -90,7 +126,8 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 		}
 	}
 	started, err := install.Run(ctx, install.Options{
-		Witness: n.witness, CephClient: n.ceph != "", CephServer: n.ceph == "server", Completion: n.completion, Output: sess.Err,
+		Witness: n.witness, CephClient: n.ceph != "", CephServer: n.ceph == "server",
+		Xen: n.hypervisor == "xen", Emulators: n.packages, Completion: n.completion, Output: sess.Err,
 		Progress: func(line string) { fmt.Fprintln(sess.Err, line) },
 	})
 	switch {

@@ -183,6 +183,10 @@ var Details = []output.Column[*argonv1.ServerView]{
 		}
 		return output.Plain(record.FormatEnum(v.GetServer().GetAcceleration()))
 	}},
+	{Name: "architecture", Value: func(v *argonv1.ServerView) output.Cell {
+		return output.Plain(record.FormatEnum(record.ServerArchitecture(v.GetServer())))
+	}},
+	{Name: "hypervisors", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(formatHypervisors(v.GetServer())) }},
 	{Name: "allowed roles", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Plain(record.RoleList(record.Roles(v.GetServer())))
 	}},
@@ -251,4 +255,24 @@ func serverRole(v *argonv1.ServerView) string {
 		return role + ", compute only"
 	}
 	return role
+}
+
+// formatHypervisors lists the Xen modes and the guest architectures that a server supports.
+func formatHypervisors(s *argonv1.Server) string {
+	var modes, architectures, parts []string
+	for _, c := range s.GetCapabilities() {
+		switch hypervisor, feature, _ := strings.Cut(record.FormatEnum(c), "-"); hypervisor {
+		case "xen":
+			modes = append(modes, feature)
+		case "qemu":
+			architectures = append(architectures, feature)
+		}
+	}
+	if len(modes) > 0 {
+		parts = append(parts, fmt.Sprintf("xen (%s) with %s for domains", strings.Join(modes, ", "), output.Bytes(s.GetCapacity().GetXenMemoryBytes())))
+	}
+	if len(architectures) > 0 {
+		parts = append(parts, fmt.Sprintf("qemu (%s)", strings.Join(architectures, ", ")))
+	}
+	return strings.Join(parts, "; ")
 }

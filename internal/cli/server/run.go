@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/xen"
 )
 
 // serverFlags holds the flags of `argon server`. The supervisor passes them on to the daemon.
@@ -42,7 +43,7 @@ func (f *serverFlags) add(cmd *cobra.Command) {
 	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port for volume data"+portDefault(daemon.DefaultDataPort))
 	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port for etcd peer traffic between voters"+portDefault(daemon.DefaultPeerPort))
 	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port for client connections to the cluster's etcd"+portDefault(daemon.DefaultEtcdPort))
-	flags.StringVar(&f.qemu, "qemu", "", "QEMU `EXECUTABLE` that runs machines (default qemu-system-x86_64)")
+	flags.StringVar(&f.qemu, "qemu", "", "QEMU `EXECUTABLE` for machines of the server's architecture (default: found in PATH)")
 	flags.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	flags.StringVar(&f.watchdog, "watchdog", "", "hardware watchdog `DEVICE` that resets the host if fencing fails, such as /dev/watchdog")
 	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute, "how long a stopping server waits for its machines to migrate or shut down; 0 does not wait")
@@ -109,8 +110,11 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	restart := make(chan os.Signal, 1)
 	signal.Notify(restart, syscall.SIGHUP)
 	defer signal.Stop(restart)
+	onFence, stopFencing := xen.StartFence(cmd.Context(), log.With("part", "supervisor"))
+	defer stopFencing()
 	err = supervisor.Run(cmd.Context(), supervisor.Options{
-		Daemon: f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal, Output: output, Log: log.With("part", "supervisor"),
+		OnFence: onFence,
+		Daemon:  f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal, Output: output, Log: log.With("part", "supervisor"),
 	})
 	if exit := (*supervisor.ExitError)(nil); errors.As(err, &exit) {
 		return &command.ExitError{Code: exit.Code} // the daemon has already printed the reason

@@ -176,7 +176,7 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 		ApiPort: s.GetApiPort(), DataPort: s.GetDataPort(), PeerPort: s.GetPeerPort(), EtcdPort: s.GetEtcdPort(),
 		Zone: s.GetZone(), Witness: s.GetWitness(), Roles: record.Roles(s),
 		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT,
-		Capacity:  s.GetCapacity(), Acceleration: s.GetAcceleration(), Version: s.GetVersion(),
+		Capacity:  s.GetCapacity(), Architecture: s.GetArchitecture(), Acceleration: s.GetAcceleration(), Version: s.GetVersion(),
 	}, nil
 }
 

@@ -52,7 +52,7 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 func copyFacts(from, to *argonv1.Server) {
 	to.Capacity, to.Used, to.BusyPercent, to.Version = from.Capacity, from.Used, from.BusyPercent, from.Version
 	to.Acceleration, to.AccelerationDetail = from.Acceleration, from.AccelerationDetail
-	to.CpuLevel, to.CpuName = from.CpuLevel, from.CpuName
+	to.Architecture, to.CpuLevel, to.CpuName = from.Architecture, from.CpuLevel, from.CpuName
 	to.Containment, to.Confinement, to.DirectoryProblem = from.Containment, from.Confinement, from.DirectoryProblem
 	to.NoOutboundReason, to.ClosedPorts, to.HostAddresses = from.NoOutboundReason, from.ClosedPorts, from.HostAddresses
 	to.Bridges, to.Nics = from.Bridges, from.Nics

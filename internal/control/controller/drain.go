@@ -88,7 +88,7 @@ func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err erro
 	case !record.Running(m):
 		return "", errors.New("it is not running")
 	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return "", errors.New("it uses NVMe disks, which prevent live migration")
+		return "", fmt.Errorf("it uses %s, which prevent live migration", hardware.MigrationObstacle(m.GetSpec().GetModel()))
 	case failed != nil && placement.Alive(p.st, failed.GetToServerId()) && !p.interruptedByOutage(failed):
 		return "", fmt.Errorf("live migration failed: %s", failed.GetFailure())
 	}

@@ -54,14 +54,14 @@ func (s Scope) HasMachine(m *argonv1.Machine) bool {
 func (s Scope) HasVolume(v *argonv1.Volume) bool { return !s.Confined() || IsVolumeOn(v, s.ConfinedTo) }
 
 // hasImage reports whether the caller is allowed to see the image. A confined server is allowed to
-// see an image only if the server is assigned to store a copy, or needs the image for a container.
+// see an image only if the server is assigned to store a copy, or needs the image for a workload.
 func (s Scope) hasImage(i *argonv1.Image) bool {
 	if !s.Confined() || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == s.ConfinedTo }) {
 		return true
 	}
 	machines := slices.AppendSeq(slices.Collect(s.State.MachinesOn(s.ConfinedTo)), s.State.MachinesLastOn(s.ConfinedTo))
 	return i != nil && slices.ContainsFunc(machines, func(m *argonv1.Machine) bool {
-		return m.GetSpec().GetContainer().GetImageId() == i.GetMeta().GetId()
+		return slices.Contains(s.State.ImagesToRun(m), i.GetMeta().GetId())
 	})
 }
 

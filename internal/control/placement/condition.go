@@ -67,7 +67,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(fmt.Errorf("no available server has %s", record.BridgedRequirement(lan)), func(s *argonv1.Server) bool { return record.SupportsBridged(s, lan) })
 	}
 	if d.KVM {
-		must = append(must, condition{func(c *candidate) bool { return c.kvm }, ErrNoKVM})
+		must = append(must, condition{func(c *candidate) bool { return c.kvm && d.native(c) }, ErrNoKVM})
 	}
 	if d.TPM {
 		add(errors.New("no available server can provide a TPM: install swtpm"), func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapTPM) })
@@ -107,13 +107,17 @@ type refusal struct {
 	Need
 	app, networks, kvm bool
 	level              argonv1.CpuLevel
+	hosts              uint64 // Demand.HostArchitectures as a bit set
 }
 
 // refusalKey returns the key under which a failure to place this demand is cached. ok is false if
 // the demand has constraints other than resources and the kind of workload, and so cannot be
 // cached.
 func (d *Demand) refusalKey(only string, must []condition) (r refusal, ok bool) {
-	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.Level}
+	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.Level, 0}
+	for _, a := range d.HostArchitectures {
+		r.hosts |= 1 << uint32(a)
+	}
 	conditions := 0
 	for _, is := range []bool{r.app, r.networks, r.kvm, r.level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED} {
 		if is {

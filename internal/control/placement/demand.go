@@ -19,6 +19,9 @@ type Demand struct {
 	Need
 	// KVM is true if the workload cannot be emulated. TPM is true if it has a TPM.
 	KVM, TPM bool
+	// HostArchitectures restricts placement to servers with one of these architectures, unless it is
+	// empty.
+	HostArchitectures []argonv1.Architecture
 	// NFSServer is true for the file server of a share. NFSClient is true for an app instance that
 	// mounts a share.
 	NFSServer, NFSClient bool
@@ -74,6 +77,7 @@ var ErrNoKVM = errors.New("no available server has KVM")
 // Place chooses a server for a workload. An eligible server holds its lease, is neither a witness
 // nor drained, has enough free memory and CPUs, and meets the demand's other constraints. Place
 // returns First if it is eligible. Otherwise it prefers, in order:
+//   - a server with the machine's architecture and preferred hypervisor;
 //   - a server with the workload's ExternalBridges;
 //   - the server furthest from other instances of the app, and with the fewest of them;
 //   - a server that runs members of the workload's affinity group;
@@ -113,7 +117,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 				near = append(near, l.all[n.place])
 			}
 		}
-		if best := take.best(near, must); best != nil {
+		if best := take.best(near, must); best != nil && take.mismatch(best) == 0 {
 			return best.id(), nil
 		}
 	}
@@ -189,14 +193,18 @@ func (l *Ledger) chooser(d *Demand) *chooser {
 // free returns the capacity that a server has for the workload, including any that the workload
 // already holds there.
 func (t *chooser) free(c *candidate) (cpus uint32, memory uint64) {
-	if t.at == int(c.place) {
-		return c.cpus + t.Held.CPUs, c.memory + t.Held.MemoryOn(c.server)
+	cpus, memory = c.cpus, c.memory
+	if c.xen {
+		memory = *c.pools.of(t.usesXen(c))
 	}
-	return c.cpus, c.memory
+	if t.at == int(c.place) {
+		return cpus + t.Held.CPUs, memory + t.Held.MemoryOn(c.server)
+	}
+	return cpus, memory
 }
 
 func (t *chooser) memoryNeeded(c *candidate) uint64 {
-	if c.kvm {
+	if c.kvm && t.native(c) || t.usesXen(c) {
 		return t.memory[1]
 	}
 	return t.memory[0]
@@ -210,11 +218,18 @@ func (t *chooser) fits(c *candidate, must []condition) bool {
 
 // suits reports whether a server is eligible for the workload, regardless of capacity.
 func (t *chooser) suits(c *candidate, must []condition) bool {
-	return (c.runs || t.mountable) && !slices.Contains(t.not, int(c.place)) && !slices.ContainsFunc(must, func(m condition) bool { return !m.holds(c) })
+	return t.available(c) && t.supports(c) && !slices.ContainsFunc(must, func(m condition) bool { return !m.holds(c) })
+}
+
+// available reports whether a server accepts workloads and is not excluded.
+func (t *chooser) available(c *candidate) bool {
+	return (c.runs || t.mountable) && !slices.Contains(t.not, int(c.place))
 }
 
 // rank scores a server. Fields are compared in order, and the lesser rank is better.
 type rank struct {
+	// mismatch is the result of Demand.mismatch.
+	mismatch int
 	// lacks is the number of the workload's external bridges that the server does not have.
 	lacks int
 	// crowding measures how many workloads of the same anti-affinity group are in or near the
@@ -232,6 +247,8 @@ type rank struct {
 
 func (r *rank) less(o *rank) bool {
 	switch {
+	case r.mismatch != o.mismatch:
+		return r.mismatch < o.mismatch
 	case r.lacks != o.lacks:
 		return r.lacks < o.lacks
 	case r.crowding != o.crowding:
@@ -247,7 +264,7 @@ func (r *rank) less(o *rank) bool {
 }
 
 func (t *chooser) rank(c *candidate, r *rank) {
-	r.load = t.load(c)
+	r.mismatch, r.load = t.mismatch(c), t.load(c)
 	if len(t.ExternalBridges) > 0 {
 		r.lacks = lacks(c.server, t.ExternalBridges)
 	}
@@ -284,7 +301,7 @@ func (t *chooser) load(c *candidate) float64 {
 func (t *chooser) unplaceableError(all []candidate, must []condition) error {
 	var left []*candidate
 	for i := range all {
-		if c := &all[i]; t.suits(c, nil) {
+		if c := &all[i]; t.available(c) {
 			left = append(left, c)
 		}
 	}
@@ -296,6 +313,9 @@ func (t *chooser) unplaceableError(all []candidate, must []condition) error {
 	}
 	if len(left) == 0 {
 		return errors.New("no server is available to run machines")
+	}
+	if left = slices.DeleteFunc(left, func(c *candidate) bool { return !t.supports(c) }); len(left) == 0 {
+		return t.unsupportedError()
 	}
 	return t.capacityError(left)
 }

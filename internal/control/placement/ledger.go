@@ -162,13 +162,16 @@ type candidate struct {
 	server *argonv1.Server
 	// The runs field is true if the server accepts workloads, and the keeps field is true if it
 	// accepts replicas.
-	runs, keeps         bool
-	kvm, networks, apps bool
+	runs, keeps              bool
+	kvm, xen, networks, apps bool
+	architecture             argonv1.Architecture
 	// place is the candidate's index in Ledger.all, and zone is its zone's number.
 	place, zone int32
 	// These fields hold the server's free capacity.
 	cpus         uint32
 	memory, disk uint64
+	// pools replaces the memory field on a Xen server.
+	pools memoryPools
 	// incoming is the data still to be copied to the server's disks, in bytes.
 	incoming uint64
 	// perCPU is the fraction of the server's CPU capacity, including overcommit, that one vCPU
@@ -246,6 +249,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	if c.server != s {
 		c.server, c.zone = s, l.zones.number(s.GetZone())
 		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, record.HasCapability(s, record.CapNetworks), record.HasCapability(s, record.CapContainers)
+		c.xen, c.architecture = isXenServer(s), record.ServerArchitecture(s)
 		p = partCompute | partStorage
 	}
 	c.runs, c.keeps = CanRunWorkloads(l.st, id), CanStoreData(l.st, id)
@@ -254,6 +258,9 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	} else if p&partCompute != 0 {
 		cpus, memory := allocatedCompute(l.st, s, id)
 		c.cpus, c.memory = freeCompute(l.st, s, cpus, memory)
+		if c.xen {
+			c.pools = freePools(l.st, s)
+		}
 		c.perCPU = 1 / float64(max(1, have.GetCpus()*record.CPUOvercommit(l.st.Cluster.GetSettings())))
 		c.perByte = 1 / float64(max(1, have.GetMemoryBytes()))
 		c.running, c.ram = float64(cpus)*c.perCPU, float64(memory)*c.perByte

@@ -4,6 +4,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // Need describes the resources that a workload consumes on its server.
@@ -14,11 +15,13 @@ type Need struct {
 	// OverheadBytes is the additional memory needed to run the workload, and EmulatedBytes is the
 	// same overhead on a server without KVM.
 	OverheadBytes, EmulatedBytes uint64
+	// Platform describes the hypervisors that can run a machine. It is unused for a container.
+	Platform hardware.Platform
 }
 
 // MemoryOn returns the total memory that the workload needs on a server.
 func (n Need) MemoryOn(s *argonv1.Server) uint64 {
-	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM {
+	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && n.Platform.Native(s) || n.Platform.UsesXen(s) {
 		return n.MemoryBytes + n.OverheadBytes
 	}
 	return n.MemoryBytes + n.EmulatedBytes
@@ -37,6 +40,7 @@ func NeedOf(m *argonv1.Machine) Need {
 		return uint64(hypervisor.Overhead(int(s.GetCpus()), int64(s.GetMemoryBytes()), a))
 	}
 	n := Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: overhead(hypervisor.KVM), EmulatedBytes: overhead(hypervisor.TCG)}
+	n.Platform = hardware.PlatformOf(s)
 	if h := m.GetAssignment().GetActiveHardware(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
 		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // After a shrink, keep the larger size reserved until the guest has released the memory.
 	}

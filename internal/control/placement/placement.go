@@ -91,8 +91,11 @@ func Free(st *catalog.State, serverID string) *argonv1.Resources {
 func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint64) (uint32, uint64) {
 	have := s.GetCapacity()
 	return saturatingSub(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus),
-		saturatingSub(have.GetMemoryBytes(), min(have.GetMemoryBytes()/10, 2<<30), memory)
+		saturatingSub(have.GetMemoryBytes(), memoryReserve(have.GetMemoryBytes()), memory)
 }
+
+// memoryReserve returns the part of a host's memory that is never allocated to workloads.
+func memoryReserve(total uint64) uint64 { return min(total/10, 2<<30) }
 
 // freeStorage returns the disk space that a server has left once the given number of incoming bytes
 // has been written.

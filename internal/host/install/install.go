@@ -47,28 +47,27 @@ var Files = []string{BinaryPath, unitFile, sysctlFile, completionFile, "/etc/sys
 // package has installed the other files too.
 var packagedUnits = []string{"/usr/lib/systemd/system/argon.service", "/lib/systemd/system/argon.service"}
 
-// dependency is a required file and the Debian package that provides it. The file is the name of an
+// Dependency is a required file and the Debian package that provides it. The file is the name of an
 // executable, or an absolute glob pattern for a plugin.
-type dependency struct{ program, debian string }
+type Dependency struct{ File, Package string }
 
 var (
-	baseDependencies = []dependency{{"ip", "iproute2"}}
+	baseDependencies = []Dependency{{"ip", "iproute2"}}
 	// workloadDependencies are required to run machines, apps and shares.
-	workloadDependencies = []dependency{
-		{"qemu-system-x86_64", "qemu-system-x86"},
+	workloadDependencies = []Dependency{
 		{"qemu-img", "qemu-utils"},
 		{"runc", "runc"},
 		{"mkfs.ext4", "e2fsprogs"},
 		{"mkfs.xfs", "xfsprogs"},
 		{"ganesha.nfsd", ganeshaPackage},
 	}
-	cephClientDependencies = []dependency{
+	cephClientDependencies = []Dependency{
 		{"rbd", "ceph-common"},
 		{"ceph-fuse", "ceph-fuse"},
 		{"/usr/lib/*/qemu/block-rbd.so", "qemu-block-extra"},
 		{"/usr/lib/*/ganesha/libfsalceph.so", "nfs-ganesha-ceph"},
 	}
-	cephServerDependencies = []dependency{{"ceph-mon", "ceph-mon"}, {"ceph-mgr", "ceph-mgr"}, {"ceph-osd", "ceph-osd"}, {"ceph-mds", "ceph-mds"}}
+	cephServerDependencies = []Dependency{{"ceph-mon", "ceph-mon"}, {"ceph-mgr", "ceph-mgr"}, {"ceph-osd", "ceph-osd"}, {"ceph-mds", "ceph-mds"}}
 )
 
 // ganeshaPackage is NFS-Ganesha's VFS backend, which depends on NFS-Ganesha.
@@ -81,6 +80,11 @@ type Options struct {
 	Witness bool
 	// CephClient adds the packages for volumes and shares in Ceph, and CephServer adds Ceph's daemons.
 	CephClient, CephServer bool
+	// Emulators lists the QEMU executables and firmware to install, including those for the host's
+	// own architecture.
+	Emulators []Dependency
+	// Xen makes the host boot as a Xen dom0.
+	Xen bool
 	// Completion is the bash completion script.
 	Completion string
 	// Progress is called with a one-line message for each step.
@@ -105,8 +109,16 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 	if _, err := exec.LookPath("systemctl"); err != nil {
 		return false, errors.New("install: no systemd on this host; configure your init system to run `argon server`")
 	}
+	if o.Xen && !o.installed(Dependency{File: "update-grub"}) {
+		return false, errors.New("install: Xen requires a host that boots with GRUB, and update-grub was not found")
+	}
 	if err := o.installDependencies(ctx); err != nil {
 		return false, err
+	}
+	if o.Xen {
+		if err := o.prepareXen(ctx); err != nil {
+			return false, fmt.Errorf("install: set up Xen: %w", err)
+		}
 	}
 	changed, err := o.putFiles(ctx)
 	if err != nil {
@@ -116,12 +128,12 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 }
 
 // installed reports whether the host has a dependency.
-func (o Options) installed(d dependency) bool {
-	if filepath.IsAbs(d.program) {
-		found, _ := filepath.Glob(o.root + d.program) // The patterns are constant and valid.
+func (o Options) installed(d Dependency) bool {
+	if filepath.IsAbs(d.File) {
+		found, _ := filepath.Glob(o.root + d.File) // The patterns are constant and valid.
 		return len(found) > 0
 	}
-	_, err := exec.LookPath(d.program)
+	_, err := exec.LookPath(d.File)
 	return err == nil
 }
 
@@ -129,7 +141,10 @@ func (o Options) installed(d dependency) bool {
 func (o Options) installDependencies(ctx context.Context) error {
 	needs := baseDependencies
 	if !o.Witness {
-		needs = append(needs[:len(needs):len(needs)], workloadDependencies...)
+		needs = slices.Concat(needs, o.Emulators, workloadDependencies)
+	}
+	if o.Xen {
+		needs = slices.Concat(needs, xenDependencies)
 	}
 	if o.CephClient {
 		needs = slices.Concat(needs, cephClientDependencies)
@@ -139,8 +154,8 @@ func (o Options) installDependencies(ctx context.Context) error {
 	}
 	var missing []string
 	for _, n := range needs {
-		if !o.installed(n) {
-			missing = append(missing, n.debian)
+		if !o.installed(n) && !slices.Contains(missing, n.Package) {
+			missing = append(missing, n.Package)
 		}
 	}
 	if len(missing) == 0 {
@@ -151,7 +166,7 @@ func (o Options) installDependencies(ctx context.Context) error {
 		return fmt.Errorf("install: apt-get not found; install the equivalents of these Debian packages: %s", list)
 	}
 	unneeded := []string{"nfs-ganesha.service"}
-	if !o.installed(dependency{program: "rpcbind"}) {
+	if !o.installed(Dependency{File: "rpcbind"}) {
 		unneeded = append(unneeded, "rpcbind.socket", "rpcbind.service")
 	}
 	o.Progress("installing " + list)

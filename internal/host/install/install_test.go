@@ -38,7 +38,7 @@ func (h *host) write(path, content string) {
 // install runs the installer and returns the commands that it ran, one per line.
 func (h *host) install(witness bool) (started bool, calls string, err error) {
 	h.write("/calls", "")
-	started, err = Run(h.t.Context(), Options{Witness: witness, Completion: "complete", Progress: func(string) {}, Output: &h.printed, root: h.root})
+	started, err = Run(h.t.Context(), Options{Witness: witness, Emulators: []Dependency{{"qemu-system-x86_64", "qemu-system-x86"}}, Completion: "complete", Progress: func(string) {}, Output: &h.printed, root: h.root})
 	text, readErr := os.ReadFile(h.root + "/calls")
 	return started, string(text), errors.Join(err, readErr)
 }

@@ -20,6 +20,8 @@ type guests struct {
 	opts  proc.Options
 	now   func() time.Duration
 	alarm alarmSetter
+	// onFence is Options.OnFence.
+	onFence func(until map[string]time.Duration)
 	// deadline and next are copies of the fence's deadline and of its next enforcement time. They
 	// can be read without mu, which is acquired before the lock of Processes.
 	deadline, next atomic.Int64
@@ -63,6 +65,7 @@ func (g *guests) Reserve(id string) (func(proc.Process) (int, error), error) {
 		return nil, err
 	}
 	g.fence.guests[id] = &fencedGuest{}
+	g.publish()
 	return func(p proc.Process) (int, error) {
 		defer g.forget(id) // The start may fail without creating a process.
 		return start(p)
@@ -75,7 +78,22 @@ func (g *guests) forget(id string) {
 	defer g.mu.Unlock()
 	if !g.Has(id) {
 		delete(g.fence.guests, id)
+		g.publish()
 	}
+}
+
+// publish passes the guests' deadlines to Options.OnFence. The caller holds g.mu.
+func (g *guests) publish() {
+	if g.onFence == nil {
+		return
+	}
+	until := make(map[string]time.Duration, len(g.fence.guests))
+	for id, one := range g.fence.guests {
+		if one.state != dying {
+			until[id] = g.fence.mayRunUntil(one)
+		}
+	}
+	g.onFence(until)
 }
 
 func (g *guests) extend(until time.Duration) error {
@@ -123,6 +141,7 @@ func (g *guests) change(apply func(now time.Duration)) error {
 	for id, one := range g.fence.guests {
 		g.advance(now, id, one)
 	}
+	g.publish()
 	next := g.fence.next(now)
 	g.next.Store(int64(next))
 	return g.alarm.set(next)

@@ -31,6 +31,10 @@ type Options struct {
 	// Watchdog is the path of the watchdog device, which resets the host unless it is fed. Empty
 	// disables the watchdog.
 	Watchdog string
+	// OnFence, if set, is called after every change to the fence, with the CLOCK_BOOTTIME until which
+	// each guest may execute. It is for guests that a cgroup cannot freeze, such as Xen domains. The
+	// function owns the map, and must not call back into the supervisor.
+	OnFence func(until map[string]time.Duration)
 	// Restart receives requests to replace the running daemon, for example after an upgrade. Guests
 	// keep running.
 	Restart <-chan os.Signal
@@ -90,6 +94,7 @@ func Run(ctx context.Context, o Options) error {
 	g := &supervisor{opts: o, thread: t, manager: serviceManager{o.Log}}
 	defer context.AfterFunc(ctx, g.manager.stopping)()
 	g.guests = newGuests(boottime.Now, timer, proc.Options{Thread: t, Tree: groups, File: g.fdStore.get, OnExit: g.exited, Log: o.Log})
+	g.guests.onFence = o.OnFence
 	g.services = proc.NewServices(t, guestEnv(os.Environ()), o.Log)
 	o.Log.Info("guest process control: " + groups.Describe())
 	var watching sync.WaitGroup

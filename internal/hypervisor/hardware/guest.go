@@ -15,6 +15,7 @@ import (
 func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 	resolved := Resolve(m)
 	g := hypervisor.Model{
+		Architecture: m.GetArchitecture(), XenMode: XenMode(m),
 		Chipset: hypervisor.Chipset(omitDefault(record.FormatEnum(resolved.GetChipset()), "pc")), Pointer: hypervisor.Pointer(omitDefault(record.FormatEnum(resolved.GetPointer()), "virtio")),
 		Display: hypervisor.Display(omitDefault(record.FormatEnum(resolved.GetScreen()), "vga")), USBKeyboard: resolved.GetKeyboard() == argonv1.Keyboard_KEYBOARD_USB,
 		Boot: hypervisor.Boot(omitDefault(record.FormatEnum(resolved.GetBoot()), "disk")), BootOnce: hypervisor.Boot(record.FormatEnum(h.GetBootOnce())),

@@ -86,12 +86,15 @@ func nearestNIC(word string) (nic argonv1.NicModel, same bool) {
 
 // Merge returns a machine's existing hardware model, overridden by the fields that are set in the
 // requested model. If the requested model names a hardware profile, it replaces the existing model
-// entirely.
+// except for the architecture.
 func Merge(existing, requested *argonv1.Model) *argonv1.Model {
-	if existing == nil || requested.GetProfile() != "" {
+	if existing == nil {
 		return requested
 	}
 	m := proto.CloneOf(existing)
+	if requested.GetProfile() != "" {
+		m = &argonv1.Model{Architecture: existing.GetArchitecture()}
+	}
 	proto.Merge(m, requested)
 	return m
 }

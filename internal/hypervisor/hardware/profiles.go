@@ -1,7 +1,8 @@
 // Package hardware defines named virtual hardware profiles for common guest operating systems.
 //
-// It contains the profile table and pure functions that resolve and validate a machine's hardware
-// model. Creating the devices is the job of the drivers under internal/hypervisor.
+// It contains the tables of profiles and architectures, and pure functions that resolve and validate
+// a machine's hardware model and choose its hypervisor.
+// Creating the devices is the job of the drivers under internal/hypervisor.
 package hardware
 
 import (
@@ -154,6 +155,9 @@ func Resolve(m *argonv1.Model) *argonv1.Model {
 	if m.GetSecureBoot() == secure {
 		setIfUnset(resolved, q35)
 	}
+	if board := BoardOf(m.GetArchitecture()); board.Transport == NoVirtio {
+		resolved.DiskBus = board.DiskBus
+	}
 	p, _ := LookupProfile(m.GetProfile())
 	for _, l := range append(p.Settings, Profiles()[0].Settings...) {
 		setIfUnset(resolved, l.Value)
@@ -215,6 +219,9 @@ func MaxDisks(m *argonv1.Model) int {
 	case sata:
 		return 5
 	case scsi:
+		if !BoardOf(m.GetArchitecture()).IsPC() {
+			return 6 // the CD drive is on the same bus
+		}
 		return 7
 	}
 	return hypervisor.MaxDisks
@@ -222,10 +229,23 @@ func MaxDisks(m *argonv1.Model) int {
 
 // SupportsHotplug reports whether disks can be attached to a running machine.
 func SupportsHotplug(m *argonv1.Model) bool {
+	if transport := BoardOf(m.GetArchitecture()).Transport; transport != PCI && transport != CCW {
+		return false
+	}
 	resolved := Resolve(m)
 	return resolved.GetChipset() == pc && resolved.GetDiskBus() != ide && resolved.GetDiskBus() != sata
 }
 
-// Migratable reports whether a guest with this hardware can be live-migrated or checkpointed. QEMU
-// cannot serialize the state of an NVMe controller.
-func Migratable(m *argonv1.Model) bool { return Resolve(m).GetDiskBus() != nvme }
+// Migratable reports whether a guest with this hardware can be live-migrated or checkpointed.
+func Migratable(m *argonv1.Model) bool { return MigrationObstacle(m) == "" }
+
+// MigrationObstacle names the devices whose state QEMU cannot save, or returns "" if there are none.
+func MigrationObstacle(m *argonv1.Model) string {
+	switch {
+	case !BoardOf(m.GetArchitecture()).Migratable:
+		return record.FormatEnum(m.GetArchitecture()) + " devices"
+	case Resolve(m).GetDiskBus() == nvme:
+		return "NVMe disks"
+	}
+	return ""
+}

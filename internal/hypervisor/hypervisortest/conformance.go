@@ -29,6 +29,10 @@ type Options struct {
 	Spec func(id string) hypervisor.Spec
 	// Connect dials a guest that is waiting for an incoming migration.
 	Connect func(g hypervisor.Guest, dir string) (net.Conn, error)
+	// NoDiskLimits means that the driver must refuse disk limits.
+	NoDiskLimits bool
+	// BootMessage, if set, is what the guest prints once it has booted.
+	BootMessage string
 }
 
 const hangTimeout = 5 * time.Minute // detects hangs; not a performance bound
@@ -91,10 +95,17 @@ func (r *run) waitStatus(g hypervisor.Guest, want hypervisor.Status) {
 func (r *run) checkAlive(g hypervisor.Guest) {
 	r.Helper()
 	r.waitStatus(g, hypervisor.Status{State: hypervisor.Running})
+	r.typed++
+	word := fmt.Sprintf("hello%d.", r.typed)
+	r.expect(g, word+"\n", word)
+}
+
+// expect types input at the guest's console until the console has printed word.
+func (r *run) expect(g hypervisor.Guest, input, word string) {
+	r.Helper()
 	console, err := g.Console(r.Context())
 	r.ok(err)
-	r.typed++
-	word, heard := fmt.Sprintf("hello%d.", r.typed), make(chan struct{})
+	heard := make(chan struct{})
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		var got []byte
@@ -115,12 +126,12 @@ func (r *run) checkAlive(g hypervisor.Guest) {
 	for timeout := time.After(hangTimeout); ; {
 		// Retry, because the guest may not be reading yet or may be in the middle of printing a
 		// line.
-		_, _ = console.Write([]byte(word + "\n"))
+		_, _ = console.Write([]byte(input))
 		select {
 		case <-heard:
 			return
 		case <-timeout:
-			r.Fatalf("guest %s does not echo console input", g.ID())
+			r.Fatalf("guest %s has not printed %q", g.ID(), word)
 		case <-time.After(200 * time.Millisecond):
 		}
 	}
@@ -160,6 +171,9 @@ func (r *run) checkUnsupported(err error, what string) {
 func (r *run) testStart(id string) hypervisor.Guest {
 	g, err := r.h.Start(r.Context(), r.Spec(id))
 	r.ok(err)
+	if r.BootMessage != "" {
+		r.expect(g, "", r.BootMessage)
+	}
 	r.checkAlive(g)
 	r.checkGuests(id)
 	if platform, err := g.Platform(r.Context()); g.ID() != id || err != nil || platform.Machine == "" || platform.Version == "" {
@@ -205,7 +219,12 @@ func (r *run) testOptionalInterfaces(g hypervisor.Guest) {
 		r.ok(display.Close())
 	}
 	if limiter, ok := g.(hypervisor.Limiter); ok {
-		r.ok(limiter.SetLimits(ctx, hypervisor.Limits{CPUPercent: 100, DiskIOPS: 1000}))
+		r.ok(limiter.SetLimits(ctx, hypervisor.Limits{CPUPercent: 100}))
+		if err := limiter.SetLimits(ctx, hypervisor.Limits{DiskIOPS: 1000}); r.NoDiskLimits {
+			r.checkUnsupported(err, "a disk limit")
+		} else {
+			r.ok(err)
+		}
 		r.ok(limiter.SetLimits(ctx, hypervisor.Limits{}))
 	}
 	if publisher, ok := g.(hypervisor.Publisher); ok {
@@ -268,6 +287,8 @@ func (r *run) testSaveRestore(g hypervisor.Guest, id string) hypervisor.Guest {
 		r.Fatalf("restore from an interrupted stream: %v", err)
 	}
 	r.checkGuests()
+	spec = r.Spec(id) // The failed guest may have taken a veth pair with it.
+	spec.Machine = platform.Machine
 	g, err = restorer.Restore(r.Context(), spec, bytes.NewReader(memory))
 	r.ok(err)
 	r.waitStatus(g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"path"
+	"path/filepath"
 	"slices"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -21,7 +22,8 @@ var fallbackBootIndex = map[hypervisor.Boot]int{hypervisor.FromCD: 100, hypervis
 
 // boot applies the boot order and starts a new guest.
 func (g *guest) boot(ctx context.Context, s hypervisor.Spec) error {
-	if first := cmp.Or(s.Model.BootOnce, s.Model.Boot); first != "" {
+	if first := cmp.Or(s.Model.BootOnce, s.Model.Boot); first != "" || !boardOf(s).IsPC() {
+		// The reset also makes the firmware of other boards see the NICs that addTaps has added.
 		for _, step := range []func() error{
 			func() error { return g.swapFirstBootDevice(ctx, s, s.Model.Boot, first) },
 			func() error { return g.Reset(ctx) }, // QEMU completes the reset before the next command
@@ -69,3 +71,22 @@ func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, kind hyperv
 
 // peripherals is the QOM path prefix of devices that have an ID.
 const peripherals = "/machine/peripheral/"
+
+// kernelArgs returns the arguments for a direct kernel boot. It copies the files to the guest's
+// directory, because QEMU's user cannot read the originals.
+func kernelArgs(s hypervisor.Spec) (args []string, err error) {
+	for _, f := range []struct{ option, path string }{{"kernel", s.Kernel.Path}, {"initrd", s.Kernel.Initrd}} {
+		if f.path == "" {
+			continue
+		}
+		copied := filepath.Join(s.Dir, f.option)
+		if err := copyFile(f.path, copied); err != nil {
+			return nil, fmt.Errorf("copy the guest's %s: %w", f.option, err)
+		}
+		args = append(args, "-"+f.option, copied)
+	}
+	if s.Kernel.CommandLine != "" {
+		args = append(args, "-append", s.Kernel.CommandLine)
+	}
+	return args, nil
+}

@@ -3,10 +3,13 @@ package qemu
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/hypervisor/serial"
 )
 
 // reconnectTimeout is how long QEMU tries to reconnect a disk to its volume before it fails I/O. It
@@ -25,29 +28,48 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 	if strings.ContainsAny(s.Machine, "=,") {
 		return nil, fmt.Errorf("invalid machine type %.64q", s.Machine)
 	}
+	b := boardOf(s)
 	args := []string{
 		"-name", "guest=" + escape(s.Name),
 		"-nodefaults", "-no-user-config",
-		"-machine", machineType(s),
 		"-smp", processors(s),
 		"-m", memory(s),
 		"-display", "none",
 		"-rtc", "base=" + clockBase(s.Model),
-		"-global", powerManagement(s.Model.Chipset) + ".disable_s3=1",
-		"-global", powerManagement(s.Model.Chipset) + ".disable_s4=1",
 		"-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 		"-msg", "timestamp=on",
 		"-action", "shutdown=pause",
 		"-S",
+		"-chardev", "socket,id=monitor,server=on,wait=off,path=" + escape(monitorSocket(s.Dir)),
+		"-mon", "chardev=monitor,mode=control",
+		"-chardev", "socket,id=console,server=on,wait=off,path=" + escape(serial.Socket(s.Dir)) +
+			",logappend=on,logfile=" + escape(serial.LogPath(s.Dir)),
+		"-serial", "chardev:console",
+	}
+	backends, disks, err := storageArgs(s)
+	if err != nil {
+		return nil, err
+	}
+	kernel, err := kernelArgs(s)
+	if err != nil {
+		return nil, err
+	}
+	if b.IsPC() {
+		args = slices.Concat(args, pcArgs(s), backends, modelArgs(s), disks, seedArgs(s))
+	} else {
+		args = slices.Concat(args, b.machineArgs(s), backends, disks, b.deviceArgs(s))
+	}
+	return slices.Concat(args, kernel, networkArgs(s, noOutbound)), nil
+}
+
+// pcArgs returns the arguments for an x86-64 machine and its fixed devices.
+func pcArgs(s hypervisor.Spec) []string {
+	args := []string{
+		"-machine", machineType(s),
+		"-global", powerManagement(s.Model.Chipset) + ".disable_s3=1",
+		"-global", powerManagement(s.Model.Chipset) + ".disable_s4=1",
 	}
 	args = append(args, accelArgs(s.Acceleration, s.Processor)...)
-	args = append(args,
-		"-chardev", "socket,id=monitor,server=on,wait=off,path="+escape(monitorSocket(s.Dir)),
-		"-mon", "chardev=monitor,mode=control",
-		"-chardev", "socket,id=console,server=on,wait=off,path="+escape(consoleSocket(s.Dir))+
-			",logappend=on,logfile="+escape(consoleLog(s.Dir)),
-		"-serial", "chardev:console",
-	)
 	if !s.Model.Plain {
 		args = append(args, randomArgs(s)...)
 	}
@@ -59,38 +81,39 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 	}
 	args = append(args, screenArgs(s)...)
 	if !s.Model.Plain {
-		args = append(args, agentArgs(s.Dir)...)
+		args = append(args, agentArgs(s.Dir, boardOf(s))...)
 	}
+	return args
+}
+
+// storageArgs returns the arguments that connect to a guest's volumes and firmware, and the
+// arguments for its disk devices.
+func storageArgs(s hypervisor.Spec) (args, devices []string, err error) {
 	disks, err := json.Marshal(map[string]any{"qom-type": "throttle-group", "id": throttleID, "limits": throttleLimits(s.Limits)})
 	if err != nil {
-		return nil, fmt.Errorf("encode disk limits: %w", err)
+		return nil, nil, fmt.Errorf("encode disk limits: %w", err)
 	}
 	args = append(args, "-object", string(disks))
-	var devices []string
 	place := 0
 	for _, d := range s.Disks {
 		node, err := diskArgs(d)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		args = append(args, node...)
 		if !inDrive(d) && !isStore(d) {
-			devices = append(devices, "-device", diskDevice(d, place, s.Model.Chipset).text())
+			devices = append(devices, "-device", boardOf(s).diskDevice(d, place, s.Model.Chipset).text())
 			place++
 		}
 	}
 	if s.Firmware == hypervisor.UEFI {
 		firmware, err := firmwareArgs(s)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		args = append(args, firmware...)
 	}
-	args = append(append(args, modelArgs(s)...), devices...)
-	if s.Seed != "" {
-		args = append(args, seedArgs(s)...)
-	}
-	return append(args, networkArgs(s.Model.Chipset, s.Networks, s.Ports, noOutbound)...), nil
+	return args, devices, nil
 }
 
 // PCI slots are fixed per device, so that adding a disk does not move the guest's NICs. Disks and
@@ -172,10 +195,10 @@ func powerManagement(c hypervisor.Chipset) string {
 }
 
 // agentArgs returns the arguments for the channel that qemu-guest-agent uses.
-func agentArgs(dir string) []string {
+func agentArgs(dir string, b board) []string {
 	return []string{
 		"-chardev", "socket,id=" + agentID + ",server=on,wait=off,path=" + escape(agentSocket(dir)),
-		"-device", "virtio-serial-pci,id=channels," + addr(slotAgent).String(),
+		"-device", b.virtio("serial", slotAgent, property{"id", "channels"}).text(),
 		"-device", "virtserialport,bus=channels.0,chardev=" + agentID + ",name=org.qemu.guest_agent.0",
 	}
 }
@@ -190,12 +213,18 @@ const agentID = "agent"
 func seedArgs(s hypervisor.Spec) []string {
 	device := properties{{"driver", "virtio-blk-pci"}, {"drive", "seed"}, {"serial", "seed"}, addr(slotSeed)}
 	switch {
+	case s.Seed == "":
+		return nil
 	case s.Model.Plain:
 		device = properties{{"driver", "usb-storage"}, {"bus", "usb.0"}, {"drive", "seed"}, {"serial", "seed"}}
 	case s.Model.Chipset == hypervisor.Q35: // Q35 has built-in devices in slotSeed
 		device[3] = addr(slotController)
 	}
-	return []string{"-blockdev", "driver=file,node-name=seed,read-only=on,filename=" + escape(s.Seed), "-device", device.text()}
+	return []string{"-blockdev", seedNode(s), "-device", device.text()}
+}
+
+func seedNode(s hypervisor.Spec) string {
+	return "driver=file,node-name=seed,read-only=on,filename=" + escape(s.Seed)
 }
 
 func accelArgs(a hypervisor.Acceleration, p hypervisor.Processor) []string {
@@ -208,13 +237,17 @@ func accelArgs(a hypervisor.Acceleration, p hypervisor.Processor) []string {
 
 // networkArgs gives each NIC its own QEMU user-mode network, which has outbound access unless
 // noOutbound is set.
-func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, ports []hypervisor.Port, noOutbound bool) []string {
+func networkArgs(s hypervisor.Spec, noOutbound bool) []string {
+	b, networks := boardOf(s), s.Networks
 	if len(networks) == 0 {
 		networks = []hypervisor.Network{{}}
 	}
 	var args []string
 	for _, n := range networks {
 		if n.Kind == hypervisor.Tap {
+			if b.Transport == hardware.NoVirtio {
+				args = append(args, b.hubArgs(n)...)
+			}
 			continue // guest.addTaps passes the file descriptor later
 		}
 		var user strings.Builder
@@ -223,13 +256,13 @@ func networkArgs(chipset hypervisor.Chipset, networks []hypervisor.Network, port
 			user.WriteString(",restrict=on")
 		}
 		if n.Slot == 0 {
-			for _, p := range ports {
+			for _, p := range s.Ports {
 				fmt.Fprintf(&user, ",hostfwd=%s:%s:%d-:%d", p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort)
 			}
 		} else {
 			user.WriteString(",net=" + subnet(n.Slot))
 		}
-		args = append(args, "-netdev", user.String(), "-device", networkDevice(n, chipset).text())
+		args = append(args, "-netdev", user.String(), "-device", b.networkDevice(n, s.Model.Chipset).text())
 	}
 	return args
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
@@ -103,6 +104,10 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	if names[diskNode(d.Slot)] || media[diskNode(d.Slot)] != "" {
 		return fmt.Errorf("guest %s already has a disk in slot %d", g.id, d.Slot)
 	}
+	b, err := g.monitor.board(ctx)
+	if err != nil {
+		return err
+	}
 	if err := g.dropDisk(ctx, d.Slot); err != nil { // clean up after a previous disk
 		return err
 	}
@@ -115,7 +120,7 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	case inDrive(d):
 		err = g.insert(ctx, names, d)
 	default:
-		err = g.monitor.executeWith(ctx, "device_add", diskDevice(d, d.Slot, chipsetOf(names)).args(), nil)
+		err = g.monitor.executeWith(ctx, "device_add", b.diskDevice(d, d.Slot, chipsetOf(names)).args(), nil)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("attach disk: %w", err), g.dropDisk(ctx, d.Slot))
@@ -177,6 +182,10 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 	if names[nicID(n.Slot)] {
 		return fmt.Errorf("guest %s already has a NIC in slot %d", g.id, n.Slot)
 	}
+	b, err := g.monitor.board(ctx)
+	if err != nil {
+		return err
+	}
 	g.dropNetwork(ctx, n.Slot) // clean up after a previous NIC
 	args := map[string]any{"type": "user", "id": networkID(n.Slot)}
 	if n.Slot > 0 {
@@ -194,7 +203,7 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 	if err := g.monitor.executeWith(ctx, "netdev_add", args, nil); err != nil {
 		return fmt.Errorf("add network backend: %w", err)
 	}
-	if err := g.monitor.executeWith(ctx, "device_add", networkDevice(n, chipsetOf(names)).args(), nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "device_add", b.networkDevice(n, chipsetOf(names)).args(), nil); err != nil {
 		g.dropNetwork(context.WithoutCancel(ctx), n.Slot)
 		return fmt.Errorf("attach NIC: %w", err)
 	}
@@ -204,10 +213,14 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 // addTaps attaches the TAP-backed NICs to a guest that has not started running. QEMU is not allowed
 // to open TAP devices itself, so addTaps passes the open file descriptors to QEMU. NIC hotplug
 // works in the same way.
-func (g *guest) addTaps(ctx context.Context, networks []hypervisor.Network) error {
-	for _, n := range networks {
+func (g *guest) addTaps(ctx context.Context, s hypervisor.Spec) error {
+	add := g.AddNetwork
+	if boardOf(s).Transport == hardware.NoVirtio {
+		add = g.connectHub
+	}
+	for _, n := range s.Networks {
 		if n.Kind == hypervisor.Tap {
-			if err := g.AddNetwork(ctx, n); err != nil {
+			if err := add(ctx, n); err != nil {
 				return err
 			}
 		}

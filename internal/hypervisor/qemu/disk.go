@@ -104,12 +104,12 @@ func lowerNode(slot int) string { return diskNode(slot) + "-nbd" }
 
 // diskDevice returns the properties of the QEMU device that presents a disk to the guest. The
 // device's ID is the name of the disk's block node.
-func diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
+func (b board) diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 	onError := "stop"
 	if d.ReportErrors {
 		onError = "report"
 	}
-	p := append(diskOn(d, n, chipset),
+	p := append(b.diskOn(d, n, chipset),
 		property{"id", diskNode(d.Slot)}, property{"drive", diskNode(d.Slot)}, property{"serial", d.Serial},
 		property{"bootindex", d.Slot + 1}, property{"write-cache", "on"})
 	if d.Iothread {

@@ -25,13 +25,6 @@ import (
 )
 
 func monitorSocket(dir string) string { return filepath.Join(dir, "qmp.sock") }
-func consoleSocket(dir string) string { return filepath.Join(dir, "console.sock") }
-
-// ConsoleLog returns the most recent console output of the guest with the given directory. The
-// content is untrusted: any process running as the guest's user can write it.
-func ConsoleLog(dir string) ([]byte, error) { return readUntrusted(consoleLog(dir)) }
-
-func consoleLog(dir string) string    { return filepath.Join(dir, "console.log") }
 func agentSocket(dir string) string   { return filepath.Join(dir, "agent.sock") }
 func displaySocket(dir string) string { return filepath.Join(dir, "vnc.sock") }
 func screenFile(dir string) string    { return filepath.Join(dir, "screen") }

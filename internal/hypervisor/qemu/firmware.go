@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
 
@@ -36,6 +37,9 @@ var errNoFirmware = errors.New("UEFI guest firmware not found on this server: in
 
 // findFirmware returns the paths of the UEFI firmware installed on this server.
 func findFirmware(m hypervisor.Model) (code, vars string, err error) {
+	if b := hardware.BoardOf(m.Architecture); b.UEFI() {
+		return b.FirmwareFile, b.VariablesFile, nil
+	}
 	places := ovmf
 	if m.SecureBoot {
 		places = secureOVMF
@@ -124,6 +128,9 @@ func writeVarTemplate(volume *nbdclient.Client, m hypervisor.Model) error {
 	if err != nil {
 		return fmt.Errorf("read UEFI variable template: %w", err)
 	}
+	// The volume is empty, and the template for aarch64 is almost 64 MiB of zeros.
+	sectors := len(bytes.TrimRight(content, "\x00"))/len(head) + 2
+	content = content[:min(len(content), sectors*len(head))]
 	// Write the first sector last, because it marks the store as initialized.
 	for _, part := range []struct{ from, to int }{{len(head), len(content)}, {0, len(head)}} {
 		if _, err := volume.WriteAt(content[part.from:part.to], int64(part.from)); err != nil {

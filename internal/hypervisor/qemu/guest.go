@@ -9,6 +9,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/serial"
 )
 
 // guest implements hypervisor.Guest for one QEMU process. Its fields never change. Mutable state
@@ -25,7 +26,7 @@ type guest struct {
 
 	monitor  *monitor
 	run      *runControl
-	console  *console
+	console  *serial.Console
 	agent    *guestAgent
 	migrator *migrator
 	saver    *saver
@@ -40,7 +41,7 @@ func newGuest(mon *monitor, o Options) *guest {
 		id: mon.id, dir: mon.dir, pid: mon.pid, done: mon.done,
 		runner: o.Runner, noOutbound: o.NoOutbound, screen: make(chan struct{}, 1),
 		monitor: mon, run: run, migrator: mg,
-		console: newConsole(mon.dir, mon.pid, o.Log),
+		console: serial.New(mon.dir, func(ctx context.Context, path string) (net.Conn, error) { return dial(ctx, path, mon.pid) }, o.Log),
 		agent:   &guestAgent{monitor: mon, busy: make(chan struct{}, 1)},
 		saver:   &saver{monitor: mon, run: run, migrator: mg, spoolDir: o.SpoolDir},
 	}
@@ -76,7 +77,7 @@ func (g *guest) Kill(ctx context.Context) error {
 }
 
 // Console implements hypervisor.Guest.
-func (g *guest) Console(context.Context) (io.ReadWriteCloser, error) { return g.console.open() }
+func (g *guest) Console(context.Context) (io.ReadWriteCloser, error) { return g.console.Open() }
 
 // Platform implements hypervisor.Guest.
 func (g *guest) Platform(ctx context.Context) (hypervisor.Platform, error) {

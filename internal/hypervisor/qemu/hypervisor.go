@@ -2,6 +2,7 @@ package qemu
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,12 +10,15 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 )
@@ -24,7 +28,7 @@ const DefaultBinary = "qemu-system-x86_64"
 
 // Options configures a Hypervisor.
 type Options struct {
-	// Binary is the QEMU executable. It defaults to DefaultBinary.
+	// Binary overrides the QEMU executable for guests of the host's architecture.
 	Binary string
 	// Runner runs the QEMU processes.
 	Runner proc.Runner
@@ -56,9 +60,6 @@ type Hypervisor struct {
 
 // New returns a Hypervisor.
 func New(o Options) *Hypervisor {
-	if o.Binary == "" {
-		o.Binary = DefaultBinary
-	}
 	h := &Hypervisor{opts: o}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h
@@ -70,11 +71,18 @@ func (h *Hypervisor) Close() {
 	h.wg.Wait()
 }
 
-// binary returns the path of the QEMU executable.
-func (h *Hypervisor) binary() (string, error) {
-	path, err := exec.LookPath(h.opts.Binary)
+// binary returns the path of a board's QEMU executable. It fails if the board's firmware is missing.
+func (h *Hypervisor) binary(b *hardware.Board) (string, error) {
+	name, advice := b.Emulator, fmt.Sprintf("install QEMU (Debian: %s)", strings.Join(b.Packages, ", "))
+	if _, err := os.Stat(b.FirmwareFile); err != nil && b.FirmwareFile != "" {
+		return "", fmt.Errorf("%s was not found: %s", b.FirmwareFile, advice)
+	}
+	if b.Architecture == host.Architecture() {
+		name, advice = cmp.Or(h.opts.Binary, name), advice+" or set its path with the daemon's --qemu flag"
+	}
+	path, err := exec.LookPath(name)
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
-		return "", fmt.Errorf("%s was not found: install QEMU (Debian: qemu-system-x86) or set its path with the daemon's --qemu flag", h.opts.Binary)
+		return "", fmt.Errorf("%s was not found: %s", name, advice)
 	}
 	if err != nil {
 		return "", fmt.Errorf("find QEMU executable: %w", err)
@@ -129,7 +137,7 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	if err := capabilities.Check(spec); err != nil {
 		return nil, err
 	}
-	path, err := h.binary()
+	path, err := h.binary(boardOf(spec).Board)
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +167,7 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 	}
 	g, err := h.attach(ctx, spec.ID, pid)
 	if err == nil {
-		err = g.addTaps(ctx, spec.Networks)
+		err = g.addTaps(ctx, spec)
 	}
 	if err == nil && isIncoming && hasVarStore {
 		err = g.connectVarStore(ctx, varStore)
@@ -245,7 +253,7 @@ func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, er
 	}
 	mon := &monitor{id: id, dir: dir, pid: pid, done: done, qmp: client, dialling: make(chan struct{}, 1), changed: changed}
 	g := newGuest(mon, h.opts)
-	h.wg.Go(func() { g.console.run(h.ctx, done) })
+	h.wg.Go(func() { g.console.Run(h.ctx, done) })
 	h.wg.Go(func() {
 		select {
 		case <-done:

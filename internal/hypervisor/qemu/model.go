@@ -88,7 +88,7 @@ func portArgs() []string {
 
 func portID(slot int) string { return fmt.Sprintf("port%d", slot) }
 
-// diskOn returns a disk's QEMU driver and address. IDE and SATA have few ports and no hotplug, so
+// diskOn returns an emulated disk's driver and address. IDE and SATA have few ports and no hotplug, so
 // their disks are addressed by n, the disk's position among the guest's disks. Addressing them by
 // Disk.Slot would waste ports, because removable media and firmware volumes also occupy slots.
 func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
@@ -102,11 +102,9 @@ func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 			return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("ide.%d", n)}}
 		}
 		return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("%s.%d", controllerID, n)}}
-	case hypervisor.IDE:
-		place := []struct{ bus, unit int }{{0, 0}, {0, 1}, {1, 1}}[min(n, 2)]
-		return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("ide.%d", place.bus)}, {"unit", place.unit}}
 	}
-	return properties{{"driver", "virtio-blk-pci"}, addr(slotDisk + d.Slot)}
+	place := []struct{ bus, unit int }{{0, 0}, {0, 1}, {1, 1}}[min(n, 2)]
+	return properties{{"driver", "ide-hd"}, {"bus", fmt.Sprintf("ide.%d", place.bus)}, {"unit", place.unit}}
 }
 
 // nics maps NIC models to QEMU drivers.

@@ -13,7 +13,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 const (
@@ -32,7 +35,7 @@ const (
 // Probe implements hypervisor.Hypervisor. It selects KVM only after running a guest with it,
 // because on some hosts /dev/kvm creates VMs and vCPUs that never make progress.
 func (h *Hypervisor) Probe(ctx context.Context) (hypervisor.Probe, error) {
-	path, err := h.binary()
+	path, err := h.binary(hardware.BoardOf(host.Architecture()))
 	if err != nil {
 		return hypervisor.Probe{}, err
 	}
@@ -66,6 +69,9 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 		return fmt.Errorf("cannot use %s: %w", kvmDevice, errors.Unwrap(err))
 	}
 	_ = f.Close()
+	if host.Architecture() == record.ARM64 {
+		return bootARM(ctx, path, hypervisor.KVM, h.opts.Credential)
+	}
 	if err := h.checkKVMSpeed(ctx, path); err != nil {
 		return err
 	}
@@ -156,6 +162,28 @@ func bootKernel(ctx context.Context, path, kernel string, cred *syscall.Credenti
 		return fmt.Errorf("the test kernel printed nothing within %v", kernelProbeTimeout)
 	}
 	return fmt.Errorf("the test kernel failed to boot: %w", lastLine(out, err))
+}
+
+// bootARM runs an aarch64 guest that prints one character.
+func bootARM(ctx context.Context, path string, a hypervisor.Acceleration, cred *syscall.Credential) error {
+	const entry, hello = 0x4400_0000, "~"
+	code := []uint32{
+		0xd2a12000, // mov x0, #0x9000000 ; the UART
+		0x52800fc1, // mov w1, #'~'
+		0xb9000001, // str w1, [x0]
+		0x14000000, // b .
+	}
+	args := append(board{hardware.BoardOf(record.ARM64)}.machineArgs(hypervisor.Spec{Acceleration: a}),
+		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio", "-device", fmt.Sprintf("loader,addr=%#x,cpu-num=0", entry))
+	for i, instruction := range code {
+		args = append(args, "-device", fmt.Sprintf("loader,addr=%#x,data=%#x,data-len=4", entry+4*i, instruction))
+	}
+	ctx, cancel := context.WithTimeout(ctx, kernelProbeTimeout)
+	defer cancel()
+	if out, err := run(ctx, cred, path, args, hello); !bytes.Contains(out, []byte(hello)) {
+		return fmt.Errorf("the test guest failed: %w", lastLine(out, err))
+	}
+	return nil
 }
 
 // hostKernel returns the path of the newest readable kernel on this host, or "" if there is none.

@@ -25,6 +25,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
+	"github.com/argon-cluster/argon/internal/hypervisor/serial"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
@@ -365,7 +366,7 @@ func TestForeignSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	for _, path := range []string{displaySocket(w.spec.Dir), agentSocket(w.spec.Dir), consoleSocket(w.spec.Dir), monitorSocket(w.spec.Dir)} {
+	for _, path := range []string{displaySocket(w.spec.Dir), agentSocket(w.spec.Dir), serial.Socket(w.spec.Dir), monitorSocket(w.spec.Dir)} {
 		if conn, err := dial(t.Context(), path, g.PID()); err != nil {
 			t.Error(err)
 		} else {
@@ -673,27 +674,5 @@ func TestProbe(t *testing.T) {
 	}
 	if strings.Contains(p.Reason, "\n") {
 		t.Errorf("the reason has several lines: %q", p.Reason)
-	}
-}
-
-func TestConsoleLogTruncation(t *testing.T) {
-	dir := t.TempDir()
-	if err := os.WriteFile(consoleLog(dir), bytes.Repeat([]byte("old\n"), 100), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c := newConsole(dir, os.Getpid(), slog.New(slog.DiscardHandler))
-	line := append(bytes.Repeat([]byte("x"), 1023), '\n')
-	for range 2 * logSize / len(line) {
-		c.publish(line)
-	}
-	st, err := os.Stat(consoleLog(dir))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if st.Size() != historySize {
-		t.Errorf("unexpected log size of %d bytes", st.Size())
-	}
-	if again := newConsole(dir, os.Getpid(), c.log); !bytes.Equal(again.history, c.history) {
-		t.Error("history changed after a restart")
 	}
 }

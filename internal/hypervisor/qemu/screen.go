@@ -2,6 +2,7 @@ package qemu
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,9 @@ const (
 // Display implements hypervisor.Screen.
 func (g *guest) Display(ctx context.Context) (io.ReadWriteCloser, error) {
 	conn, err := dial(ctx, displaySocket(g.dir), g.pid)
+	if errors.Is(err, os.ErrNotExist) {
+		err = cmp.Or(g.checkScreen(ctx), err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open display of guest %s: %w", g.id, err)
 	}
@@ -36,6 +40,9 @@ func (g *guest) Display(ctx context.Context) (io.ReadWriteCloser, error) {
 func (g *guest) Screenshot(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, screenTimeout)
 	defer cancel()
+	if err := g.checkScreen(ctx); err != nil {
+		return nil, err
+	}
 	select {
 	case g.screen <- struct{}{}:
 		defer func() { <-g.screen }()

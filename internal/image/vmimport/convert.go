@@ -66,6 +66,10 @@ func (m *Machine) parse(req *argonv1.ConvertMachineDefinitionRequest) (disks []*
 			disks = append(disks, &definedDisk{Source: name})
 		}
 		return disks, nil
+	case argonv1.DefinitionFormat_DEFINITION_FORMAT_XL:
+		return m.readXL(string(text))
+	case argonv1.DefinitionFormat_DEFINITION_FORMAT_XVA:
+		return m.readXVA(text)
 	case argonv1.DefinitionFormat_DEFINITION_FORMAT_INCUS:
 		return nil, m.readIncusIndex(bytes.NewReader(text))
 	}

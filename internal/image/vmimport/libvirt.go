@@ -47,9 +47,13 @@ func isDomain(f *chain.File) bool {
 	return bytes.HasPrefix(head, []byte("<")) && bytes.Contains(head, []byte("<domain"))
 }
 
-// libvirt reads a libvirt domain definition and finds the domain's disks among the supplied files.
-func (m *Machine) libvirt(domain *chain.File, files chain.Files) (disks []*chain.Disk, err error) {
-	described, err := m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT, content(domain), nil)
+// domain reads a libvirt or xl domain definition and finds the domain's disks among the supplied files.
+func (m *Machine) domain(domain *chain.File, files chain.Files) (disks []*chain.Disk, err error) {
+	format := argonv1.DefinitionFormat_DEFINITION_FORMAT_XL
+	if isDomain(domain) {
+		format = argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT
+	}
+	described, err := m.convert(format, content(domain), nil)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", domain.Name(), err)
 	}

@@ -1,5 +1,6 @@
 // Package vmimport reads machines in other products' formats: libvirt XML, Proxmox VE backups,
-// Incus and LXD exports, an OVF with its files, and disks that span several files.
+// Incus and LXD exports, xl configurations, XVA exports, an OVF with its files, and disks
+// that span several files.
 //
 // Each product has one source file, which extracts the machine's configuration and turns its disks
 // into files that a server can read. Files are read on the client (docs/decisions/0059), and only
@@ -58,7 +59,7 @@ func newMachine() *Machine { return &Machine{Spec: &argonv1.MachineSpec{}} }
 // that must be unpacked or flattened are stored in the directory given by the scratch argument.
 // Open calls progress before each slow step.
 //
-// If the files contain a Proxmox VE, libvirt or Incus machine definition, Open passes that
+// If the files contain a Proxmox VE, libvirt, Incus or Xen machine definition, Open passes that
 // definition to the given Converter.
 func Open(ctx context.Context, paths []string, scratch string, progress func(string), convert Converter) (*Machine, error) {
 	m := newMachine()
@@ -114,10 +115,10 @@ func (m *Machine) read(ctx context.Context, files chain.Files) error {
 	}
 	var named []*chain.Disk
 	var err error
-	if i := slices.IndexFunc(files, isDomain); i >= 0 {
+	if i := slices.IndexFunc(files, func(f *chain.File) bool { return isDomain(f) || isXLConfig(f) }); i >= 0 {
 		domain := files[i]
 		files = slices.Delete(files, i, i+1)
-		if named, err = m.libvirt(domain, files); err != nil {
+		if named, err = m.domain(domain, files); err != nil {
 			return err
 		}
 	} else if is, err := m.archive(ctx, files[0]); err != nil {
@@ -153,6 +154,8 @@ func (m *Machine) archive(ctx context.Context, f *chain.File) (is bool, err erro
 		unpack = m.proxmox
 	case bytes.HasPrefix(head, []byte(incusFolder)):
 		unpack = m.incus
+	case bytes.HasPrefix(head, []byte(xvaMetadata+"\x00")):
+		unpack = m.xva
 	default:
 		return false, nil
 	}

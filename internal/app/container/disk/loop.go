@@ -42,7 +42,7 @@ func newLoopFrontend(o Options) (frontend, error) {
 	}
 	var err error
 	if l.held, err = attach(l.file()); err != nil {
-		l.stop()
+		l.Close()
 		return nil, err
 	}
 	return l, nil
@@ -51,10 +51,10 @@ func newLoopFrontend(o Options) (frontend, error) {
 // file returns the path of the FUSE file that exposes the volume.
 func (l *loopFrontend) file() string { return l.opts.At + ".volume" }
 
-func (l *loopFrontend) path() string          { return l.held.Name() }
-func (l *loopFrontend) gone() <-chan struct{} { return l.ended }
+func (l *loopFrontend) Path() string          { return l.held.Name() }
+func (l *loopFrontend) Gone() <-chan struct{} { return l.ended }
 
-func (l *loopFrontend) grow(bytes int64) error {
+func (l *loopFrontend) Grow(bytes int64) error {
 	// The truncation makes the FUSE server (file.SetAttr) query the volume's new size.
 	if err := os.Truncate(l.file(), bytes); err != nil {
 		return err
@@ -86,7 +86,7 @@ func (l *loopFrontend) serve() error {
 		return errors.Join(fmt.Errorf("start FUSE server: %w", err), unix.Unmount(at, unix.MNT_DETACH))
 	}
 	l.server = cmd
-	go func() { // returns when the server exits, which stop ensures
+	go func() { // returns when the server exits, which Close ensures
 		_ = cmd.Wait()
 		close(l.ended)
 	}()
@@ -151,11 +151,11 @@ func attach(path string) (*os.File, error) {
 }
 
 func (l *loopFrontend) inUse() bool {
-	_, err := os.Stat(filepath.Join("/sys/block", filepath.Base(l.path()), "loop", "backing_file"))
+	_, err := os.Stat(filepath.Join("/sys/block", filepath.Base(l.Path()), "loop", "backing_file"))
 	return err == nil
 }
 
-func (l *loopFrontend) stop() {
+func (l *loopFrontend) Close() {
 	if l.held != nil {
 		_ = l.held.Close()
 		// The kernel may still be flushing writes.

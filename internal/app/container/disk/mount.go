@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
+	"github.com/argon-cluster/argon/internal/volume/nbd/blockdev"
 )
 
 // Options configures a mount.
@@ -57,13 +59,13 @@ type Disk struct {
 
 // frontend exposes a volume's NBD socket as a block device.
 type frontend interface {
-	path() string
-	// grow resizes the device to bytes. The volume must already be that large.
-	grow(bytes int64) error
-	// gone returns a channel that is closed when the device is no longer usable.
-	gone() <-chan struct{}
-	// stop releases the device, which must be unmounted.
-	stop()
+	Path() string
+	// Grow resizes the device to bytes. The volume must already be that large.
+	Grow(bytes int64) error
+	// Gone returns a channel that is closed when the device is no longer usable.
+	Gone() <-chan struct{}
+	// Close releases the device, which must be unmounted.
+	Close()
 }
 
 // newFrontend creates a block device, blocking until the volume is served.
@@ -71,7 +73,7 @@ func newFrontend(o Options) (frontend, error) {
 	if o.Devices == nil {
 		return newLoopFrontend(o)
 	}
-	f, err := newNBDFrontend(o)
+	f, err := blockdev.Open(context.Background(), o.Devices, o.Source, o.log())
 	if err != nil {
 		fmt.Fprintf(o.Log, "falling back to a loop device for volume %s: %v\n", o.Source, err)
 		return newLoopFrontend(o)
@@ -88,7 +90,7 @@ func (d *Disk) Device() string { return d.device }
 // Grow expands the file system online to the volume's new size in bytes.
 func (d *Disk) Grow(bytes int64) error {
 	if d.front != nil { // a block device source is resized externally
-		if err := d.front.grow(bytes); err != nil {
+		if err := d.front.Grow(bytes); err != nil {
 			return fmt.Errorf("grow volume %s: %w", d.opts.Source, err)
 		}
 	}
@@ -106,7 +108,7 @@ func (d *Disk) Gone() <-chan struct{} {
 	if d.front == nil {
 		return nil
 	}
-	return d.front.gone()
+	return d.front.Gone()
 }
 
 // Mount mounts a volume, blocking until it is served. A volume that was never written to is
@@ -131,7 +133,7 @@ func Mount(o Options) (_ *Disk, err error) {
 		if d.front, err = newFrontend(o); err != nil {
 			return nil, err
 		}
-		d.device = d.front.path()
+		d.device = d.front.Path()
 	}
 	return d, d.prepare()
 }
@@ -199,6 +201,6 @@ func syncFileSystem(dir string) error {
 
 func (d *Disk) stop() {
 	if d.front != nil {
-		d.front.stop()
+		d.front.Close()
 	}
 }

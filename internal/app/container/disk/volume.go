@@ -2,7 +2,6 @@ package disk
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/volume/nbd/blockdev"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
@@ -46,52 +46,15 @@ func (v *volume) close() {
 // grow refreshes the volume's size. It fails if the volume is smaller than the given minimum, in
 // bytes.
 func (v *volume) grow(ctx context.Context, least int64) error {
-	size, err := sizeOf(ctx, v.socket, least)
+	size, err := blockdev.SizeOf(ctx, v.socket, least)
 	if err == nil {
 		v.size.Store(size)
 	}
 	return err
 }
 
-// growTimeout is how long a volume may take to report a size that the catalog already has.
-const growTimeout = 2 * time.Second
-
-// sizeOf returns a volume's size. It fails if the volume stays smaller than the given minimum, in
-// bytes.
-func sizeOf(ctx context.Context, socket string, least int64) (int64, error) {
-	for deadline := time.Now().Add(growTimeout); ; {
-		c, err := nbdclient.Dial(ctx, socket, nbdclient.Options{})
-		if err != nil {
-			return 0, fmt.Errorf("query volume size: %w", err)
-		}
-		c.Abort()
-		if c.Size >= least {
-			return c.Size, nil
-		}
-		if time.Now().After(deadline) || backoff.Sleep(ctx, growTimeout/20) != nil {
-			return 0, fmt.Errorf("volume has not grown yet: it has %d bytes, want at least %d", c.Size, least)
-		}
-	}
-}
-
-// pauses is the backoff between attempts to connect, or to write to a full volume.
+// pauses is the backoff between attempts to repeat a request.
 var pauses = backoff.Exponential{Initial: 5 * time.Millisecond, Max: time.Second}
-
-// await retries dial until the volume is served.
-func await(ctx context.Context, socket string, log *slog.Logger, dial func() error) error {
-	for failures := 1; ; failures++ {
-		err := dial()
-		if err == nil {
-			return nil
-		}
-		if failures == 10 {
-			log.Warn("volume is unavailable; waiting", "socket", socket, "err", err)
-		}
-		if backoff.Sleep(ctx, pauses.After(failures)) != nil {
-			return fmt.Errorf("connect to volume: %w", errors.Join(ctx.Err(), err))
-		}
-	}
-}
 
 // current returns the connection. If there is none, it reconnects while other callers block.
 func (v *volume) current(ctx context.Context) (*nbdclient.Client, error) {
@@ -100,7 +63,7 @@ func (v *volume) current(ctx context.Context) (*nbdclient.Client, error) {
 	if v.client != nil {
 		return v.client, nil
 	}
-	err := await(ctx, v.socket, v.log, func() error {
+	err := blockdev.Await(ctx, v.socket, v.log, func() error {
 		c, err := nbdclient.Dial(ctx, v.socket, nbdclient.Options{})
 		if err != nil {
 			return err

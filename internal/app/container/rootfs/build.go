@@ -58,7 +58,7 @@ func checkExecutable(path, architecture string) error {
 		if made == "" {
 			made = f.Machine.String()
 		}
-		return fmt.Errorf("executable is for %s, not %s", made, architecture)
+		return &architectureError{"executable", made, architecture}
 	}
 	for _, p := range f.Progs {
 		if p.Filesz > 0 {

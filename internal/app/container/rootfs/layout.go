@@ -149,7 +149,7 @@ func (l *layout) choose(raw []byte, architecture string, depth int) (v1.Descript
 	case len(found) > 1:
 		return v1.Descriptor{}, fmt.Errorf("OCI layout contains %d images; save only one", len(found))
 	case len(others) > 0:
-		return v1.Descriptor{}, fmt.Errorf("image is for %s, not %s", strings.Join(others, ", "), architecture)
+		return v1.Descriptor{}, &architectureError{"image", strings.Join(others, ", "), architecture}
 	}
 	return v1.Descriptor{}, errors.New("OCI layout contains no image")
 }

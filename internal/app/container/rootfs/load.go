@@ -74,8 +74,8 @@ func Load(path string, o LoadOptions) (*Image, error) {
 	if err == nil && len(about.RootFS.DiffIDs) > maxLayers {
 		err = ErrMetadataTooLarge
 	}
-	if err == nil && about.Architecture != "" && about.Architecture != o.Architecture {
-		err = fmt.Errorf("image is for %s, not %s", about.Architecture, o.Architecture)
+	if err == nil {
+		err = checkArchitecture(img, o.Architecture)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("image %s: %w", filepath.Base(path), err), img.Close())

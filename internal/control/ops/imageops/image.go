@@ -53,6 +53,10 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	req := image.Request{
 		URL: header.GetUrl(), Format: image.Format(header.GetFormat()),
 		SHA256: header.GetSha256(), Size: int64(header.GetSizeBytes()), Name: header.GetName(),
+		Architectures: record.ComputeArchitectures(st.Servers.Values()),
+	}
+	if a := header.GetArchitecture(); a != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
+		req.Architectures = []argonv1.Architecture{a}
 	}
 	if name, ok := strings.CutPrefix(req.URL, image.ClusterScheme); ok {
 		file, at, err := openApp(s.Parts, st, name)
@@ -74,6 +78,9 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	if err != nil {
 		return fmt.Errorf("import image %s: %w", header.GetName(), err)
 	}
+	if err := declareArchitecture(staged, header); err != nil {
+		return errors.Join(err, staged.Discard())
+	}
 	if err := RecordImage(ctx, s.Parts, id, header, staged); err != nil {
 		return err
 	}
@@ -90,6 +97,18 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	})
 }
 
+// declareArchitecture applies the architecture in an import's header, unless the image contradicts it.
+func declareArchitecture(staged *image.Staged, header *argonv1.ImportImageRequest_Header) error {
+	switch a := header.GetArchitecture(); {
+	case a == argonv1.Architecture_ARCHITECTURE_UNSPECIFIED:
+	case len(staged.Architectures) > 0 && !slices.Contains(staged.Architectures, a):
+		return ops.Invalidf("image %s is for %s, not %s", header.GetName(), record.FormatArchitectures(staged.Architectures), record.FormatEnum(a))
+	default:
+		staged.Architectures = []argonv1.Architecture{a}
+	}
+	return nil
+}
+
 func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, error) {
 	first, err := stream.Receive()
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -104,6 +123,9 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 	}
 	if header.GetSha256() != "" && !SHA256Pattern.MatchString(header.GetSha256()) {
 		return nil, ops.Invalidf("image %s: invalid SHA-256 checksum %q (want 64 hexadecimal digits)", header.GetName(), header.GetSha256())
+	}
+	if !ops.IsKnownEnum(header.GetArchitecture()) {
+		return nil, ops.Invalidf("image %s: invalid architecture %d", header.GetName(), header.GetArchitecture())
 	}
 	if header.GetSizeBytes() > image.MaxSize {
 		return nil, ops.Invalidf("image %s: size of %d bytes is too large", header.GetName(), header.GetSizeBytes())
@@ -128,13 +150,14 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 			return ops.AlreadyExists("image", header.GetName())
 		}
 		txn.Create(&argonv1.Image{
-			Meta:         &argonv1.Meta{Id: id, Name: header.GetName()},
-			SizeBytes:    uint64(staged.Size),
-			Sha256:       staged.SHA256,
-			SourceFormat: string(staged.Format),
-			Source:       fetch.Redact(cmp.Or(header.GetSource(), header.GetUrl())),
-			Copies:       []*argonv1.ImageCopy{{ServerId: p.ServerID, Ready: true}},
-			Hints:        MachineHints(staged.Hints),
+			Meta:          &argonv1.Meta{Id: id, Name: header.GetName()},
+			SizeBytes:     uint64(staged.Size),
+			Sha256:        staged.SHA256,
+			SourceFormat:  string(staged.Format),
+			Source:        fetch.Redact(cmp.Or(header.GetSource(), header.GetUrl())),
+			Copies:        []*argonv1.ImageCopy{{ServerId: p.ServerID, Ready: true}},
+			Hints:         MachineHints(staged.Hints),
+			Architectures: staged.Architectures,
 		})
 		tried = true
 		return nil
@@ -217,6 +240,9 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 		if g := appNeedingRollbackImage(st, i.GetMeta().GetId()); g != nil {
 			return ops.Errorf(ops.ReasonInUse, "%s may be needed to roll back app %s: wait until its update finishes", ops.Resource{Kind: "image", Name: name}, g.GetMeta().GetName())
 		}
+		if user := bootImageUser(st, i); user != "" {
+			return ops.Errorf(ops.ReasonInUse, "%s is in use by %s for direct kernel boot", ops.Resource{Kind: "image", Name: name}, user)
+		}
 		based := lineage.OnImage(st, i.GetMeta().GetId())
 		if res.WaitsFor = ops.NamesOf(based); len(based) == 0 {
 			txn.Delete(proto.CloneOf(i))
@@ -234,6 +260,25 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 		return nil
 	})
 	return res, err
+}
+
+// bootImageUser names a machine or a checkpoint that needs an image as its kernel or initrd. It
+// returns "" if there is none.
+func bootImageUser(st *catalog.State, i *argonv1.Image) string {
+	if !image.Format(i.GetSourceFormat()).IsBootFile() {
+		return ""
+	}
+	for m := range st.Machines.Values() {
+		if slices.Contains(record.BootImages(m), i.GetMeta().GetName()) {
+			return "machine " + m.GetMeta().GetName()
+		}
+	}
+	for c := range st.Checkpoints.Values() {
+		if slices.Contains(record.BootImages(c.GetMachine()), i.GetMeta().GetName()) {
+			return "checkpoint " + c.GetMeta().GetName()
+		}
+	}
+	return ""
 }
 
 // appNeedingRollbackImage returns an app that might still need the given image, or nil if there is

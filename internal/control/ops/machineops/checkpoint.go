@@ -101,7 +101,7 @@ func checkCanCheckpoint(st *catalog.State, m *argonv1.Machine) error {
 	case !record.ToRun(m) || !record.Running(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is %s: only a running machine's memory can be saved", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
 	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot save the memory of a machine with NVMe disks", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot save the memory of a machine with %s", ops.Resource{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec().GetModel()))
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
 		return ops.Errorf(ops.ReasonServerDown, "%s: its server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
 	}
@@ -268,7 +268,7 @@ func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	was := record.AsStarted(c.GetMachine())
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
 	m.Run.Detaching = nil
-	m.Spec.Firmware, m.Spec.Model = was.GetSpec().GetFirmware(), was.GetSpec().GetModel()
+	m.Spec.Firmware, m.Spec.Model, m.Spec.DirectBoot = was.GetSpec().GetFirmware(), was.GetSpec().GetModel(), was.GetSpec().GetDirectBoot()
 	m.Spec.Networks, m.Spec.CloudInit = was.GetSpec().GetNetworks(), was.GetSpec().GetCloudInit()
 	m.Run.GenerationId = record.NextGeneration(was, catalog.NewGeneration())
 }

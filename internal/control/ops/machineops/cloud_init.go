@@ -85,6 +85,7 @@ func applyImageDefaults(ctx context.Context, p *ops.Parts, req *argonv1.CreateMa
 		specOf(req).Networks = networkops.DefaultInterfaces(st, int(min(i.GetHints().GetNetworks(), networkops.MaxNetworks)))
 	}
 	applyHints(req, i.GetHints())
+	setDefaultArchitecture(st, req.GetSpec(), i)
 	if i.GetSourceFormat() != string(image.AppDisk) {
 		return nil
 	}

@@ -98,6 +98,9 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := cmp.Or(networkops.JoinNetworks(st, m), networkops.CheckPortsRoutable(st, m)); err != nil {
 		return nil, nil, err
 	}
+	if err := cmp.Or(checkPlatform(m, req.GetFloppy()), checkImages(st, m, req.GetImage()), claimBootImages(st, txn, m)); err != nil {
+		return nil, nil, err
+	}
 	if req.GetStopped() {
 		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
@@ -181,7 +184,7 @@ func checkPlaceable(l *placement.Ledger, m *argonv1.Machine) error {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
 	}
 	if on := m.GetRun().GetStartOn(); on != "" && at != on {
-		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s lacks the required memory, CPUs or acceleration: choose another server, or let the cluster choose", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, ops.ServerName(l.State(), on))
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s lacks the required memory, CPUs, hypervisor or acceleration: choose another server, or let the cluster choose", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, ops.ServerName(l.State(), on))
 	}
 	return nil
 }

@@ -37,6 +37,9 @@ func addStateVolumes(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argon
 		// This firmware or TPM state volume holds the encryption keys for the machine's first disk,
 		// so it gets the same replica count and storage constraints as that disk.
 		want := volumeops.CreateOptions{Name: mediumName(st, m, record.FormatEnum(medium)), Size: ops.MiB, Replicas: driver.ReplicasOf(first), Storage: driver.StorageOf(first), Medium: medium}
+		if medium == argonv1.Medium_MEDIUM_FIRMWARE {
+			want.Size = hardware.BoardOf(m.GetSpec().GetModel().GetArchitecture()).VariablesBytes
+		}
 		if err := addMedium(p, st, txn, m, want); err != nil {
 			return err
 		}
@@ -119,6 +122,8 @@ func checkBoot(st *catalog.State, m *argonv1.Machine) error {
 	case once == argonv1.BootFrom_BOOT_FROM_CD && mediumOf(st, m, cd) == nil, once == argonv1.BootFrom_BOOT_FROM_FLOPPY && mediumOf(st, m, floppy) == nil:
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: the %s drive is empty", about, record.FormatEnum(once)).
 			Suggest(ops.RemedyWith(ops.ActionInsertMedium, "machine", about.Name, record.FormatEnum(once)))
+	case once != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED && checkBootOnce(s, once) != nil:
+		return ops.Invalidf("machine %s: %w", about.Name, checkBootOnce(s, once))
 	case !hardware.BootsFromNetwork(s.GetModel(), once):
 		return nil
 	case len(s.GetNetworks()) == 0 || s.GetNetworks()[0].GetNetworkId() == "":

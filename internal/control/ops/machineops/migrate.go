@@ -82,7 +82,7 @@ func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
 	case !record.Running(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is %s, and can only be migrated while it is running", ops.Resource{Kind: "machine", Name: name}, record.FormatEnum(status.GetState()))
 	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s has NVMe disks and cannot be live-migrated: stop it to move it", ops.Resource{Kind: "machine", Name: name})
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has %s and cannot be live-migrated: stop it to move it", ops.Resource{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec().GetModel()))
 	case machines.PendingCheckpoint(st, m) != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish", ops.Resource{Kind: "machine", Name: name})
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):

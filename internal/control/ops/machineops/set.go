@@ -58,6 +58,9 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err := setDevices(p, st, txn, m, req); err != nil {
 		return nil, err
 	}
+	if err := cmp.Or(checkPlatform(m, req.GetInsertFloppy()), planPlatformChange(st, txn, old, m)); err != nil {
+		return nil, err
+	}
 	if err := planShares(st, txn, old, m); err != nil {
 		return nil, err
 	}
@@ -142,7 +145,7 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 // device are hot-plugged or hot-unplugged.
 func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
-	stopped := req.GetBoot() != "" || updatesField(req, "firmware") || updatesField(req, "acceleration") || updatesFieldTree(req, "model")
+	stopped := req.GetBoot() != "" || updatesField(req, "firmware") || updatesField(req, "acceleration") || updatesFieldTree(req, "model") || updatesFieldTree(req, "direct_boot")
 	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
 	nics, err := applyNetworkRequest(st, m, old, req)
 	if err != nil {

@@ -45,13 +45,16 @@ func specOf(req *argonv1.CreateMachineRequest) *argonv1.MachineSpec {
 func CompleteSpec(s *argonv1.MachineSpec) {
 	s.Cpus = cmp.Or(s.GetCpus(), 1)
 	s.MemoryBytes = cmp.Or(s.GetMemoryBytes(), 512*ops.MiB)
-	if hardware.SecureBoot(s.GetModel()) {
+	if hardware.SecureBoot(s.GetModel()) || hardware.BoardOf(s.GetModel().GetArchitecture()).UEFI() {
 		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
 	}
 	s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
 	s.CheckpointsKept = cmp.Or(s.GetCheckpointsKept(), 6)
 	if proto.Equal(s.GetModel(), &argonv1.Model{}) {
 		s.Model = nil
+	}
+	if proto.Equal(s.GetDirectBoot(), &argonv1.DirectBoot{}) {
+		s.DirectBoot = nil
 	}
 	if s.GetStopTimeout().AsDuration() == 0 {
 		s.StopTimeout = durationpb.New(time.Minute)
@@ -83,7 +86,9 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		return ops.Invalidf("machine %s: memory size of %d bytes is not a multiple of 1 MiB", name, s.GetMemoryBytes())
 	case s.GetMemoryBytes() < minMemory || s.GetMemoryBytes() > MaxMemory:
 		return ops.Invalidf("machine %s: invalid memory size %s (want %s to %s)", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory), humanize.IBytes(MaxMemory))
-	case !ops.IsKnownEnum(s.GetAcceleration()):
+	case !ops.IsKnownEnum(s.GetModel().GetHypervisor()) || !ops.IsKnownEnum(s.GetModel().GetXenMode()):
+		return ops.Invalidf("machine %s: invalid hypervisor or Xen mode", name)
+	case !ops.IsKnownEnum(s.GetAcceleration()) || s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN:
 		return ops.Invalidf("machine %s: invalid acceleration %s (want auto, kvm or tcg)", name, record.FormatEnum(s.GetAcceleration()))
 	case !ops.IsKnownEnum(s.GetFirmware()):
 		return ops.Invalidf("machine %s: invalid firmware %s (want bios or uefi)", name, record.FormatEnum(s.GetFirmware()))
@@ -100,7 +105,7 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 	case every != 0 && every < minCheckpointEvery:
 		return ops.Invalidf("machine %s: invalid checkpoint interval %v (want at least %v)", name, every, minCheckpointEvery)
 	case every != 0 && !hardware.Migratable(s.GetModel()):
-		return ops.Invalidf("machine %s: checkpoints are not supported with NVMe disks: disable periodic checkpoints, or use another --disk-bus", name)
+		return ops.Invalidf("machine %s: checkpoints are not supported with %s: disable periodic checkpoints, or use other hardware", name, hardware.MigrationObstacle(s.GetModel()))
 	case s.GetCheckpointsKept() > maxCheckpoints:
 		return ops.Invalidf("machine %s: too many checkpoints to keep: %d (limit %d)", name, s.GetCheckpointsKept(), maxCheckpoints)
 	}
@@ -158,6 +163,9 @@ func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMas
 	}
 	if proto.Equal(s.GetLimits(), &argonv1.Limits{}) {
 		s.Limits = nil
+	}
+	if proto.Equal(s.GetDirectBoot(), &argonv1.DirectBoot{}) {
+		s.DirectBoot = nil
 	}
 	return nil
 }

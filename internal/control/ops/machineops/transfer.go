@@ -204,7 +204,9 @@ func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *a
 				return err
 			}
 			report(image.Progress{Phase: "checking"})
-			warnings = append(warnings, bootcheck.Check(ctx, req.GetName(), hardware.Bus(req.GetSpec().GetModel()), uris)...)
+			if model := req.GetSpec().GetModel(); hardware.BoardOf(model.GetArchitecture()).IsPC() && !hardware.WantsXen(model) { // The check knows only QEMU's PC.
+				warnings = append(warnings, bootcheck.Check(ctx, req.GetName(), hardware.Bus(model), uris)...)
+			}
 			return nil
 		})
 	}

@@ -262,6 +262,9 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 		if i.GetRemoving() {
 			return cloneSource{}, ops.Errorf(ops.ReasonBeingRemoved, "%s: image %s is being removed", ops.Resource{Kind: "volume", Name: want.Name}, want.Image)
 		}
+		if format := image.Format(i.GetSourceFormat()); format.IsBootFile() {
+			return cloneSource{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is not a disk image: use it with --%s", ops.Resource{Kind: "volume", Name: want.Name}, want.Image, format)
+		}
 		if i.GetSourceFormat() == string(image.App) {
 			return cloneSource{}, ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is an app image, not a disk image", ops.Resource{Kind: "volume", Name: want.Name}, want.Image).
 				Suggest(ops.Remedy(ops.ActionRunAppImage, "app", ""), ops.Remedy(ops.ActionRunAppImage, "machine", ""))

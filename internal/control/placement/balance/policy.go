@@ -145,7 +145,7 @@ func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	case record.Stays(m) && m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS:
 		return "its failover policy is stay"
 	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return "its NVMe disks prevent live migration"
+		return "its " + hardware.MigrationObstacle(m.GetSpec().GetModel()) + " prevent live migration"
 	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
 		return HoldProposed
 	case last.GetFailure() == "" && within(moveCooldown, last.GetEnded(), now), within(moveCooldown, m.GetAssignment().GetLastBalanced(), now):

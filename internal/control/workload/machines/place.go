@@ -42,6 +42,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
 		d.App, d.On, d.Zone, d.Labels = c.GetAppId(), c.GetServerId(), g.GetSpec().GetZone(), g.GetSpec().GetServerLabels()
+		d.HostArchitectures = imageArchitectures(st, m)
 	}
 	if mount := record.ServerMount(m.GetSpec()); mount != nil {
 		d.On, d.ServerMount = mount.GetServerId(), true
@@ -49,12 +50,23 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	if resume := m.GetRun().GetResume(); resume != nil {
 		memory := st.Checkpoints.Get(resume.GetCheckpointId())
 		d.KVM = d.KVM || memory.GetPlatform().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM
+		d.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), memory.GetPlatform().GetAcceleration())
 		d.Started = memory.GetMachine().GetAssignment().GetActiveHardware()
 		if to := resume.GetServerId(); placement.Alive(st, to) && to != at {
 			d.On = to
 		}
 	}
 	return d
+}
+
+// imageArchitectures returns the architectures on which an app instance can run, or nil if it runs
+// on all. Images from before architectures were recorded are for x86-64.
+func imageArchitectures(st *catalog.State, m *argonv1.Machine) []argonv1.Architecture {
+	i := st.Images.Get(m.GetSpec().GetContainer().GetImageId())
+	if i != nil && len(i.GetArchitectures()) == 0 {
+		return []argonv1.Architecture{record.X86}
+	}
+	return i.GetArchitectures()
 }
 
 // requiredCPULevel returns the x86-64 microarchitecture level that a server must support if the
@@ -114,6 +126,10 @@ func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	}
 	d := Demand(st, moved)
 	d.Started, d.Level = m.GetAssignment().GetActiveHardware(), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED // The CPU model was fixed at boot.
+	if !record.IsContainer(m) {
+		d.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), m.GetStatus().GetAcceleration())
+		d.HostArchitectures = []argonv1.Architecture{record.ServerArchitecture(st.Servers.Get(d.At))}
+	}
 	d.Not = []string{m.GetAssignment().GetServerId()}
 	return d
 }
@@ -126,7 +142,9 @@ var ErrNoComputeRole = errors.New("the server runs no machines, because it lacks
 func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 	away := placement.CheckVolumeAccess(st, m.GetSpec().GetVolumeIds(), serverID) // This includes volumes that are about to be hot-plugged.
 	m = record.AsStarted(m)                                                       // The destination guest must have identical hardware.
-	s, free, need := st.Servers.Get(serverID), placement.Free(st, serverID), placement.NeedOf(m)
+	s, need := st.Servers.Get(serverID), placement.NeedOf(m)
+	need.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), m.GetStatus().GetAcceleration())
+	free, platform := placement.FreeFor(st, serverID, need), checkSamePlatform(need.Platform, st.Servers.Get(m.GetAssignment().GetServerId()), s)
 	through, processor := bridgedNetworks(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
 	missing := slices.IndexFunc(through, func(lan *argonv1.Bridged) bool { return !record.SupportsBridged(s, lan) })
 	switch {
@@ -140,6 +158,8 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return errors.New("the server is down")
 	case s.GetDrain() != nil:
 		return errors.New("the server is drained and takes no machines")
+	case platform != nil:
+		return platform
 	case away != nil:
 		return away
 	case record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks):
@@ -160,4 +180,18 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 			free.GetCpus(), need.CPUs, record.CPUOvercommit(st.Cluster.GetSettings()))
 	}
 	return nil
+}
+
+// checkSamePlatform returns an error if a live migration between two servers would change the
+// guest's hypervisor or the architecture of its host.
+func checkSamePlatform(p hardware.Platform, from, to *argonv1.Server) error {
+	switch source, target := record.ServerArchitecture(from), record.ServerArchitecture(to); {
+	case source != target:
+		return fmt.Errorf("a live migration cannot cross architectures (from an %s server to an %s server): stop the machine to move it", record.FormatEnum(source), record.FormatEnum(target))
+	case p.RunsOn(to):
+		return nil
+	case p.OnlyXen:
+		return fmt.Errorf("the server lacks %s, and a live migration cannot cross hypervisors: stop the machine to move it", p.Requirement())
+	}
+	return fmt.Errorf("the server lacks %s", p.Requirement())
 }

@@ -1,4 +1,9 @@
-package qemu
+// Package serial shares a guest's serial console among any number of clients.
+//
+// A driver serves the serial port on a Unix socket in the guest's directory, and appends the output
+// to a log file there. This package is the only client of that socket. It knows nothing about how a
+// hypervisor provides the port.
+package serial
 
 import (
 	"context"
@@ -7,8 +12,11 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
 const (
@@ -20,14 +28,37 @@ const (
 	backlog = 256 << 10
 	// inputTimeout bounds how long a write waits for the guest to accept input.
 	inputTimeout = 5 * time.Second
+	// dialInterval is the pause between attempts to connect to the serial port.
+	dialInterval = 10 * time.Millisecond
+	// maxLogBytes limits how much is read from a console log.
+	maxLogBytes = 16 << 20
 )
 
-// console multiplexes a guest's serial port, for which QEMU accepts only one client. It keeps
+// Socket returns the path of the serial port's socket in a guest's directory.
+func Socket(dir string) string { return filepath.Join(dir, "console.sock") }
+
+// LogPath returns the path of the console log in a guest's directory.
+func LogPath(dir string) string { return filepath.Join(dir, "console.log") }
+
+// ReadLog returns the console log in a guest's directory. The content is untrusted.
+func ReadLog(dir string) ([]byte, error) {
+	f, err := nofollow.OpenFile(LogPath(dir), os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, maxLogBytes))
+}
+
+// A Dialer connects to the Unix socket at path.
+type Dialer func(ctx context.Context, path string) (net.Conn, error)
+
+// Console multiplexes a guest's serial port, which accepts only one client. It keeps
 // recent output and serves it to any number of readers. It is safe for concurrent use.
-type console struct {
-	dir string
-	pid int // QEMU's PID
-	log *slog.Logger
+type Console struct {
+	dir  string
+	dial Dialer
+	log  *slog.Logger
 
 	mu       sync.Mutex
 	conn     net.Conn // nil while disconnected
@@ -37,11 +68,11 @@ type console struct {
 	ended    bool
 }
 
-// newConsole returns a console whose history is loaded from the log, which survives daemon
+// New returns a console whose history is loaded from the log, which survives daemon
 // restarts.
-func newConsole(dir string, pid int, log *slog.Logger) *console {
-	c := &console{dir: dir, pid: pid, log: log, readers: map[*reader]bool{}}
-	if data, err := readUntrusted(consoleLog(dir)); err == nil {
+func New(dir string, dial Dialer, log *slog.Logger) *Console {
+	c := &Console{dir: dir, dial: dial, log: log, readers: map[*reader]bool{}}
+	if data, err := ReadLog(dir); err == nil {
 		c.logBytes = len(data)
 		c.history = tail(data)
 	}
@@ -50,9 +81,9 @@ func newConsole(dir string, pid int, log *slog.Logger) *console {
 
 func tail(b []byte) []byte { return b[max(0, len(b)-historySize):] }
 
-// run reads the guest's output until the guest exits or ctx is done. It reads even when there are
+// Run reads the guest's output until the guest exits or ctx is done. It reads even when there are
 // no readers, because an undrained serial port blocks the guest.
-func (c *console) run(ctx context.Context, done <-chan struct{}) {
+func (c *Console) Run(ctx context.Context, done <-chan struct{}) {
 	defer c.finish()
 	for {
 		c.readOnce(ctx, done)
@@ -67,8 +98,8 @@ func (c *console) run(ctx context.Context, done <-chan struct{}) {
 }
 
 // readOnce connects to the serial port and reads until the connection closes.
-func (c *console) readOnce(ctx context.Context, done <-chan struct{}) {
-	conn, err := dial(ctx, consoleSocket(c.dir), c.pid)
+func (c *Console) readOnce(ctx context.Context, done <-chan struct{}) {
+	conn, err := c.dial(ctx, Socket(c.dir))
 	if err != nil {
 		return
 	}
@@ -101,7 +132,7 @@ func (c *console) readOnce(ctx context.Context, done <-chan struct{}) {
 }
 
 // publish appends output to the history and sends it to all readers.
-func (c *console) publish(b []byte) {
+func (c *Console) publish(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.history = tail(append(c.history, b...))
@@ -114,10 +145,10 @@ func (c *console) publish(b []byte) {
 }
 
 // truncateLog shrinks the console log file to the recent output that is kept in memory. This is
-// needed because QEMU appends to the file without limit.
-func (c *console) truncateLog() {
+// needed because the driver appends to the file without limit.
+func (c *Console) truncateLog() {
 	c.logBytes = len(c.history)
-	f, err := openUntrusted(consoleLog(c.dir), os.O_WRONLY|os.O_APPEND)
+	f, err := nofollow.OpenFile(LogPath(c.dir), os.O_WRONLY|os.O_APPEND, 0)
 	if err == nil {
 		if err = f.Truncate(0); err == nil {
 			_, err = f.Write(c.history)
@@ -125,11 +156,11 @@ func (c *console) truncateLog() {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
-		c.log.Warn("failed to truncate console log", "path", consoleLog(c.dir), "err", err)
+		c.log.Warn("failed to truncate console log", "path", LogPath(c.dir), "err", err)
 	}
 }
 
-func (c *console) finish() {
+func (c *Console) finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ended = true
@@ -138,8 +169,8 @@ func (c *console) finish() {
 	}
 }
 
-// open returns a new reader, whose output starts with the history.
-func (c *console) open() (io.ReadWriteCloser, error) {
+// Open returns a new reader, whose output starts with the history.
+func (c *Console) Open() (io.ReadWriteCloser, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r := &reader{console: c, more: make(chan struct{}, 1)}
@@ -154,7 +185,7 @@ func (c *console) open() (io.ReadWriteCloser, error) {
 
 // reader is one client's console session.
 type reader struct {
-	console *console
+	console *Console
 	more    chan struct{}
 
 	mu       sync.Mutex

@@ -1,0 +1,117 @@
+package machineops
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file validates a machine's architecture, hypervisor and direct kernel boot.
+
+// maxCommandLine is the longest kernel command line that a Xen PV guest accepts, in bytes.
+const maxCommandLine = 1023
+
+// setDefaultArchitecture chooses the architecture of a new machine whose request has none. The
+// disk image may be nil.
+func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *argonv1.Image) {
+	if s.GetModel().GetArchitecture() != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
+		return
+	}
+	known := slices.Concat(catalog.Named(&st.Images, s.GetDirectBoot().GetKernel()).GetArchitectures(), disk.GetArchitectures())
+	if len(known) == 0 {
+		known = record.ComputeArchitectures(st.Servers.Values()) // In a mixed cluster, x86-64 comes first.
+	}
+	if len(known) > 0 && known[0] != record.X86 {
+		s.Model = cmp.Or(s.GetModel(), &argonv1.Model{})
+		s.Model.Architecture = known[0]
+	}
+}
+
+// checkPlatform returns an error if the machine's architecture or hypervisor lacks something that
+// the machine needs. The floppy argument is the image that the request inserts, if any.
+func checkPlatform(m *argonv1.Machine, floppy string) error {
+	s, name := m.GetSpec(), m.GetMeta().GetName()
+	if err := hardware.CheckPlatform(s); err != nil {
+		return ops.Invalidf("machine %s: %w", name, err)
+	}
+	onXen := record.Active(m) && m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN
+	if obstacle := hardware.XenObstacle(s); onXen && obstacle != "" {
+		return ops.Errorf(ops.ReasonRunning, "%s runs on Xen, where machines do not support %s", ops.Resource{Kind: "machine", Name: name}, obstacle).
+			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
+	}
+	if floppy != "" && (onXen || hardware.WantsXen(s.GetModel()) || !hardware.BoardOf(s.GetModel().GetArchitecture()).IsPC()) {
+		return ops.Invalidf("machine %s: only x86-64 machines in QEMU have a floppy drive", name)
+	}
+	return nil
+}
+
+// checkBootOnce returns an error if a machine's platform cannot boot from the given device.
+func checkBootOnce(s *argonv1.MachineSpec, device argonv1.BootFrom) error {
+	if s.GetDirectBoot() != nil {
+		return errors.New("a machine with direct kernel boot cannot boot from a device")
+	}
+	s = proto.CloneOf(s)
+	s.Model = hardware.Merge(s.GetModel(), &argonv1.Model{Boot: device})
+	return hardware.CheckPlatform(s)
+}
+
+// planPlatformChange validates a change to an existing machine's architecture or kernel.
+func planPlatformChange(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+	if architectureOf(old) != architectureOf(m) {
+		return ops.Invalidf("machine %s: the architecture cannot be changed: create another machine with the same volumes", m.GetMeta().GetName())
+	}
+	if proto.Equal(old.GetSpec().GetDirectBoot(), m.GetSpec().GetDirectBoot()) {
+		return nil
+	}
+	return claimBootImages(st, txn, m)
+}
+
+func architectureOf(m *argonv1.Machine) argonv1.Architecture {
+	return cmp.Or(m.GetSpec().GetModel().GetArchitecture(), record.X86)
+}
+
+// checkImages returns an error if one of the named images is known to be for another architecture.
+func checkImages(st *catalog.State, m *argonv1.Machine, names ...string) error {
+	for _, name := range names {
+		if known := catalog.Named(&st.Images, name).GetArchitectures(); len(known) > 0 && !slices.Contains(known, architectureOf(m)) {
+			return ops.Invalidf("machine %s: image %s is for %s, not %s", m.GetMeta().GetName(), name, record.FormatArchitectures(known), record.FormatEnum(architectureOf(m)))
+		}
+	}
+	return nil
+}
+
+// claimBootImages validates a machine's direct kernel boot. It adds the images to txn, so that the
+// transaction conflicts with their removal.
+func claimBootImages(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+	boot, name := m.GetSpec().GetDirectBoot(), m.GetMeta().GetName()
+	switch line := boot.GetCommandLine(); {
+	case boot == nil:
+		return nil
+	case boot.GetKernel() == "":
+		return ops.Invalidf("machine %s: an initrd or a kernel command line requires --kernel", name)
+	case len(line) > maxCommandLine || strings.ContainsFunc(line, func(r rune) bool { return r < ' ' || r > '~' }):
+		return ops.Invalidf("machine %s: invalid kernel command line (want at most %d printable ASCII characters)", name, maxCommandLine)
+	}
+	formats := []image.Format{image.Kernel, image.Initrd}
+	for n, source := range record.BootImages(m) {
+		i, ok := ops.ByName(&st.Images, source)
+		if !ok || i.GetMeta().GetName() != source {
+			return ops.NotFound("image", source)
+		}
+		if i.GetSourceFormat() != string(formats[n]) {
+			return ops.Invalidf("machine %s: image %s has the format %s: import the file with --format %s", name, source, i.GetSourceFormat(), formats[n])
+		}
+		txn.Put(proto.CloneOf(i))
+	}
+	return checkImages(st, m, record.BootImages(m)...)
+}

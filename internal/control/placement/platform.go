@@ -1,0 +1,105 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// This file matches workloads to architectures and hypervisors.
+
+// memoryPools holds the free memory of a Xen server, in bytes. Xen domains use the memory outside
+// dom0. Containers and QEMU processes use dom0's own memory.
+type memoryPools struct{ dom0, domains uint64 }
+
+func isXenServer(s *argonv1.Server) bool { return s.GetCapacity().GetXenMemoryBytes() > 0 }
+
+// freePools returns the free memory of a Xen server.
+func freePools(st *catalog.State, s *argonv1.Server) memoryPools {
+	domains := s.GetCapacity().GetXenMemoryBytes()
+	dom0 := saturatingSub(s.GetCapacity().GetMemoryBytes(), domains)
+	free := memoryPools{dom0: saturatingSub(dom0, memoryReserve(dom0), cephMemory(cephrecord.DeployedStore(st), s)), domains: domains}
+	for m := range st.MachinesOn(s.GetMeta().GetId()) {
+		pool := free.of(isDomain(m, s))
+		*pool = saturatingSub(*pool, NeedOf(m).MemoryOn(s))
+	}
+	return free
+}
+
+// of returns the pool that a Xen domain or another workload uses.
+func (p *memoryPools) of(domain bool) *uint64 {
+	if domain {
+		return &p.domains
+	}
+	return &p.dom0
+}
+
+// isDomain reports whether a workload runs, or is about to run, on the server as a Xen domain.
+func isDomain(m *argonv1.Machine, s *argonv1.Server) bool {
+	if status := m.GetStatus(); record.GuestIn(status.GetState()) && status.GetEpoch() == m.GetAssignment().GetEpoch() {
+		return status.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN
+	}
+	return NeedOf(m).Platform.UsesXen(s)
+}
+
+// FreeFor is like Free, but counts only the memory that the given workload can use.
+func FreeFor(st *catalog.State, serverID string, n Need) *argonv1.Resources {
+	free := Free(st, serverID)
+	if s := st.Servers.Get(serverID); isXenServer(s) {
+		pools := freePools(st, s)
+		free.MemoryBytes = *pools.of(n.Platform.UsesXen(s))
+	}
+	return free
+}
+
+// native reports whether a server has the architecture of the machine that is being placed.
+func (d *Demand) native(c *candidate) bool {
+	return cmp.Or(d.Platform.Architecture, record.X86) == c.architecture
+}
+
+// usesXen reports whether a server would run the workload as a Xen domain.
+func (d *Demand) usesXen(c *candidate) bool { return c.xen && d.Platform.UsesXen(c.server) }
+
+// supports reports whether a server has an architecture and a hypervisor that suit the workload.
+func (d *Demand) supports(c *candidate) bool {
+	switch {
+	case len(d.HostArchitectures) > 0 && !slices.Contains(d.HostArchitectures, c.architecture):
+		return false
+	case d.App != "":
+		return true
+	case c.architecture == record.X86 && d.native(c) && !d.Platform.OnlyXen:
+		return true // This is the common case, which must not read the server's record.
+	}
+	return d.Platform.RunsOn(c.server)
+}
+
+// mismatch returns 0 if a server has the platform that a machine prefers, 1 if the machine would run
+// on the other hypervisor or in dom0, and 2 if the server would emulate a foreign architecture.
+func (d *Demand) mismatch(c *candidate) int {
+	switch {
+	case d.App != "":
+		return 0
+	case !d.native(c):
+		return 2
+	case d.Platform.PrefersXen && !d.usesXen(c), !d.Platform.PrefersXen && c.xen:
+		return 1
+	}
+	return 0
+}
+
+// unsupportedError explains that no server suits the workload's platform.
+func (d *Demand) unsupportedError() error {
+	hosts := record.FormatArchitectures(d.HostArchitectures)
+	switch {
+	case d.App != "":
+		return fmt.Errorf("no available server has an architecture that the image supports (%s)", hosts)
+	case hosts != "":
+		return fmt.Errorf("no available %s server has %s", hosts, d.Platform.Requirement())
+	}
+	return fmt.Errorf("no available server has %s", d.Platform.Requirement())
+}

@@ -1,0 +1,230 @@
+package e2e_test
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// TestXenConformance runs the hypervisor conformance suite in each mode of each supported Xen.
+func TestXenConformance(t *testing.T) {
+	image := harness.XenImage(t)
+	files := map[string]string{
+		"bin/xen.test": harness.StaticTest(t, "xen.test", "./internal/hypervisor/xen"),
+		"guest":        image, "guest.kernel": image + ".kernel", "guest.initrd": image + ".initrd",
+	}
+	for version, system := range map[string]harness.System{"4.17": harness.Xen417, "4.20": harness.Xen420} {
+		t.Run(version, func(t *testing.T) {
+			out := system.Boot(t, files).Run("xen.test -test.v -test.run TestConformance -guest /data/guest")
+			if t.Log(out); strings.Count(out, "--- PASS: TestConformance/") != 3 {
+				t.Error("the suite did not run in all three modes")
+			}
+		})
+	}
+}
+
+// emulatedLease is long enough for a server whose only CPU is emulated and shared with its guests.
+const emulatedLease = 20 * time.Second
+
+// xenCluster has a QEMU server (s1), a witness (s2) and nested Xen servers.
+type xenCluster struct {
+	*harness.Cluster
+	hosts map[string]*harness.EmulatedHost
+}
+
+func newXenCluster(t *testing.T, names ...string) *xenCluster {
+	harness.NeedRoot(t)
+	image := harness.XenImage(t)
+	c := harness.Up(t, devcluster.Options{Servers: 2, Witness: true, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(emulatedLease)}})
+	c.WatchInterval = time.Second
+	x := &xenCluster{c, map[string]*harness.EmulatedHost{}}
+	for n, name := range names {
+		x.hosts[name] = c.AddServer(harness.Xen417, n, name, harness.Binary(t))
+	}
+	x.argon("image", "import", "guest", image)
+	x.refuses("no available server has Xen with support for mode pv", "machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv")
+	for _, name := range names {
+		x.hosts[name].Join(c)
+		x.awaitServer(name)
+	}
+	return x
+}
+
+func (x *xenCluster) argon(args ...string) string {
+	x.T.Helper()
+	return x.Argon(x.S(1), args...)
+}
+
+func (x *xenCluster) refuses(want string, args ...string) {
+	x.T.Helper()
+	checkRefused(x.Cluster, want, args...)
+}
+
+// checkRefused checks that a command fails with the given text, and creates no machine or volume.
+func checkRefused(c *harness.Cluster, want string, args ...string) {
+	c.T.Helper()
+	count := func() int {
+		return strings.Count(c.Argon(c.S(1), "volume", "ls", "-o", "json")+c.Argon(c.S(1), "machine", "ls", "-o", "json"), `"meta"`)
+	}
+	before := count()
+	if got := c.ArgonFails(c.S(1), args...); !strings.Contains(got, want) || count() != before {
+		c.T.Errorf("got %q and %d records, want %q and %d records", got, count(), want, before)
+	}
+}
+
+// awaitCapability waits until a server is alive and has a capability.
+func awaitCapability(c *harness.Cluster, name string, capability argonv1.Capability) {
+	c.T.Helper()
+	c.Eventually(fmt.Sprintf("server %s is alive and has %v", name, capability), func() bool {
+		status, _ := c.Status(c.S(1))
+		return slices.ContainsFunc(status.GetServers(), func(v *argonv1.ServerView) bool {
+			return v.GetAlive() && v.GetServer().GetMeta().GetName() == name && record.HasCapability(v.GetServer(), capability)
+		})
+	})
+}
+
+func (x *xenCluster) awaitServer(name string) {
+	x.T.Helper()
+	awaitCapability(x.Cluster, name, argonv1.Capability_CAPABILITY_XEN_PV)
+}
+
+// home returns the host that runs the machine, and the other Xen host.
+func (x *xenCluster) home() (home, other *harness.EmulatedHost) {
+	if x.Running(x.S(1), "web", "s1") == "xen1" {
+		return x.hosts["xen1"], x.hosts["xen2"]
+	}
+	return x.hosts["xen2"], x.hosts["xen1"]
+}
+
+// awaitCount waits until the guest has written more records in its nth boot. It fails the test if
+// the guest has lost a record, or has answered from an earlier boot.
+func awaitCount(c *harness.Cluster, w *harness.Watcher, boot int) {
+	c.T.Helper()
+	from := w.Highest()
+	c.Eventually(fmt.Sprintf("the guest counts in boot %d", boot), func() bool {
+		boots, err := w.Boots()
+		if err = cmp.Or(err, w.Err()); err != nil || len(boots) > boot {
+			c.T.Fatalf("boot %d, want %d: %v", len(boots), boot, err)
+		}
+		return len(boots) == boot && w.Highest() > from+5
+	})
+}
+
+// TestXenCluster moves a PV guest between two Xen servers in every way that Argon has.
+func TestXenCluster(t *testing.T) {
+	x := newXenCluster(t, "xen1", "xen2")
+	x.argon("machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "192MiB",
+		"--replicas", "3", "--publish", "8080:80", "--publish", "7007:7")
+	w := x.Watch(8080, x.S(1))
+	awaitCount(x.Cluster, w, 1)
+	x.migrate(w)
+	x.failOver(x.restoreCheckpoint(w))
+}
+
+func (x *xenCluster) migrate(w *harness.Watcher) {
+	x.refuses("cannot cross hypervisors", "machine", "migrate", "web", "--to", "s1")
+	x.Console(x.S(1), "web").StartEchoServer()
+	echo := x.StartEchoSession(net.JoinHostPort(x.S(1).Address, "7007"))
+	defer echo.Close()
+	for i := range 5 {
+		_, to := x.home()
+		echo.LongestGap()
+		m := x.MigrateTo(x.S(1), "web", to.Name)
+		awaitCount(x.Cluster, w, 1)
+		echo.WaitForProgress()
+		x.T.Logf("migration %d took %v; suspended for %v; the connection stalled for %v", i+1, m.Took, m.QEMU, echo.LongestGap())
+	}
+}
+
+// restoreCheckpoint restores a checkpoint on the other server. It returns a new watcher, because a
+// restore takes the counter back.
+func (x *xenCluster) restoreCheckpoint(w *harness.Watcher) *harness.Watcher {
+	home, other := x.home()
+	// The checkpoint is taken by a daemon that has had to find the domain again.
+	home.Run(`kill -9 $(busybox ps | awk '/role=[d]aemon/ { print $1 }')`)
+	time.Sleep(2 * x.WatchInterval)
+	awaitCount(x.Cluster, w, 1)
+	before, _ := w.Last()
+	x.T.Log(x.argon("machine", "checkpoint", "web", "--name", "then"))
+	awaitCount(x.Cluster, w, 1)
+	w.Stop()
+	x.argon("machine", "stop", "web")
+	x.argon("machine", "resume", "web", "--from", "then", "--on", other.Name)
+	w = x.Watch(8080, x.S(1))
+	awaitCount(x.Cluster, w, 1)
+	after := w.Reports()[0]
+	if now, _ := x.home(); now != other || after.Boot != before.Boot || after.Count < before.Count {
+		x.T.Fatalf("restored %+v on %s, want the continuation of %+v on %s", after, now.Name, before, other.Name)
+	}
+	return w
+}
+
+// takeOver injects a fault into the machine's server. It calls fenced as soon as the machine has
+// left that server, and waits until the guest counts in its nth boot.
+func (x *xenCluster) takeOver(w *harness.Watcher, boot int, name string, fault func(*harness.EmulatedHost), fenced func(*harness.EmulatedHost) bool) *harness.EmulatedHost {
+	x.T.Helper()
+	home, _ := x.home()
+	began := time.Now()
+	fault(home)
+	x.Eventually("the machine has left "+home.Name, func() bool {
+		v, err := x.Machine(x.S(1), "web")
+		return err == nil && v.GetServerName() != home.Name
+	})
+	if !fenced(home) {
+		x.T.Fatalf("%s: the domain on %s could still run after the takeover", name, home.Name)
+	}
+	on := x.Running(x.S(1), "web", home.Name)
+	started := time.Since(began)
+	awaitCount(x.Cluster, w, boot)
+	x.T.Logf("%s: started on %s after %v, counting after %v (lease %v)", name, on, started, time.Since(began), emulatedLease)
+	return home
+}
+
+// rejoin waits until a server is back, has no domain, and has all of the machine's data.
+func (x *xenCluster) rejoin(h *harness.EmulatedHost) {
+	if h.Down() {
+		h.PowerOn()
+	}
+	x.awaitServer(h.Name)
+	x.Eventually("the old domain is destroyed", func() bool { return !strings.Contains(h.Run("xl list"), "web") })
+	x.Healthy(x.S(1), "web")
+}
+
+func (x *xenCluster) failOver(w *harness.Watcher) {
+	type host = harness.EmulatedHost
+	x.Healthy(x.S(1), "web")
+	x.rejoin(x.takeOver(w, 2, "killed server", (*host).PowerOff, (*host).Down))
+
+	paused := func(h *host) bool { return regexp.MustCompile(`web\S* .* --p--- `).MatchString(h.Run("xl list")) }
+	isolated := x.takeOver(w, 3, "isolated server", func(h *host) { h.Run("ifconfig eth0 down") }, paused)
+	isolated.Run("ifconfig eth0 up")
+	x.rejoin(isolated)
+
+	x.argon("machine", "stop", "web")
+	x.argon("machine", "set", "web", "--hypervisor", "any")
+	x.argon("machine", "start", "web")
+	awaitCount(x.Cluster, w, 4)
+	x.Healthy(x.S(1), "web")
+	// A real-time process takes dom0's only vCPU from all other processes. The domain keeps running.
+	hang := func(h *host) {
+		h.Type(`echo -1 >/proc/sys/kernel/sched_rt_runtime_us; chrt -f 99 dash -c 'while :; do :; done'`)
+	}
+	x.takeOver(w, 5, "hung dom0", hang, func(h *host) bool { return strings.Contains(h.Console(), "Watchdog timer fired for domain 0") })
+
+	x.takeOver(w, 6, "last Xen server killed", (*host).PowerOff, (*host).Down)
+	if v, err := x.Machine(x.S(1), "web"); err != nil || v.GetServerName() != "s1" {
+		x.T.Fatalf("the machine is on %q, want QEMU on s1: %v", v.GetServerName(), err)
+	}
+}

@@ -1,0 +1,196 @@
+package harness
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/host/chans"
+)
+
+// System is a Debian system that test/guest/server.sh builds. Unlike a DebianHost, it has Debian's
+// own programs instead of the local ones, and a disk that survives a reset.
+type System struct{ kind, suite string }
+
+// These are the systems that tests use.
+var (
+	Xen417 = System{"xen", "bookworm"}
+	Xen420 = System{"xen", "trixie"}
+	ARM64  = System{"arm64", "bookworm"}
+)
+
+// command returns the emulator's command line, without the data disk and the NIC.
+func (s System) command(t testing.TB) []string {
+	const options = "quiet mitigations=off nokaslr cryptomgr.notests"
+	dir := build(t, "server.sh", s.kind+"-"+s.suite, s.kind, s.suite)
+	args := []string{
+		"qemu-system-aarch64", "-machine", "virt", "-cpu", "neoverse-n1",
+		"-kernel", dir + "/kernel", "-initrd", dir + "/initrd", "-append", options,
+	}
+	if s.kind == "xen" {
+		args = []string{
+			// QEMU emulates AMD's virtualization extensions, so PVH and HVM domains work too.
+			hostEmulator, "-cpu", "qemu64,family=16,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+rdrand",
+			"-kernel", dir + "/xen", "-initrd", fmt.Sprintf("%[1]s/kernel console=hvc0 %s,%[1]s/initrd", dir, options),
+			"-append", "console=com1 com1=115200 dom0_mem=1280M,max:1280M spec-ctrl=no xpti=false bootscrub=off no_timer_check",
+		}
+	}
+	return append(args, "-m", "2816", "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio",
+		"-drive", "if=virtio,format=raw,snapshot=on,file="+dir+"/root.img")
+}
+
+// EmulatedHost runs a System in QEMU. A reset of the host ends the emulator.
+type EmulatedHost struct {
+	Name, Address string
+
+	t       testing.TB
+	command []string
+	// start starts the emulator in the right network namespace.
+	start func(func() error) error
+
+	process  *os.Process
+	exited   chan struct{}
+	input    io.Writer
+	console  *Buffer
+	commands int
+}
+
+// hostReady is printed when a host's startup script has finished.
+const hostReady = "the host is ready"
+
+// newEmulatedHost prepares a host that runs a script at each boot. files maps paths under /data to
+// local files. /data/bin is in the script's PATH.
+func newEmulatedHost(t testing.TB, s System, script string, files map[string]string) *EmulatedHost {
+	t.Helper()
+	data, disk := t.TempDir(), filepath.Join(t.TempDir(), "data.img")
+	if err := os.WriteFile(filepath.Join(data, "script"), []byte(script+"\necho "+hostReady+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var steps []*exec.Cmd
+	for name, from := range files {
+		steps = append(steps, exec.Command("install", "-D", from, filepath.Join(data, name)))
+	}
+	if err := Make(disk, append(steps, exec.Command("mkfs.ext4", "-q", "-d", data, disk, "16G"))...); err != nil {
+		t.Fatal(err)
+	}
+	h := &EmulatedHost{t: t, start: func(f func() error) error { return f() }}
+	h.command = append(s.command(t), "-drive", "if=virtio,format=raw,cache=unsafe,file="+disk)
+	return h
+}
+
+// Boot starts a host without a network, and waits for its shell. See newEmulatedHost for files.
+func (s System) Boot(t testing.TB, files map[string]string) *EmulatedHost {
+	t.Helper()
+	h := newEmulatedHost(t, s, "", files)
+	h.PowerOn()
+	return h
+}
+
+const serverScript = `tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
+hostname %[1]s
+ifconfig eth0 %[2]s netmask 255.255.255.0 up
+mkdir -p /data/argon /var/lib/argon
+mount --bind /data/argon /var/lib/argon
+argon server --address %[2]s >/dev/null 2>&1 &
+until [ -S /run/argon/admin.sock ]; do sleep 1; done`
+
+// AddServer boots the nth emulated host of a cluster that has network namespaces, and starts the
+// given Argon binary on it. The server has not joined yet.
+func (c *Cluster) AddServer(s System, n int, name, binary string) *EmulatedHost {
+	c.T.Helper()
+	address, err := c.AddTap(c.T.Context(), name, n)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	h := newEmulatedHost(c.T, s, fmt.Sprintf(serverScript, name, address), map[string]string{"bin/argon": binary})
+	h.Name, h.Address, h.start = name, address, c.AtClients
+	h.command = append(h.command, "-netdev", "tap,id=n,script=no,downscript=no,ifname="+name,
+		"-device", fmt.Sprintf("virtio-net-pci,netdev=n,romfile=,mac=52:54:00:ee:00:%02x", n))
+	h.PowerOn()
+	return h
+}
+
+// Join adds the host's server to the cluster. The flags are passed to `argon join`.
+func (h *EmulatedHost) Join(c *Cluster, flags ...string) {
+	h.t.Helper()
+	token := regexp.MustCompile(`argon1\.\S+`).FindString(c.Argon(c.S(1), "token", "create"))
+	h.Run(strings.Join(append([]string{"argon join", c.S(1).Address, token}, flags...), " "))
+}
+
+// PowerOn starts the emulator, and does not wait for the host to boot.
+func (h *EmulatedHost) PowerOn() {
+	h.t.Helper()
+	cmd, console, exited := exec.Command(h.command[0], h.command[1:]...), &Buffer{}, make(chan struct{})
+	cmd.Stdout, cmd.Stderr = console, console
+	input, err := cmd.StdinPipe()
+	if err == nil {
+		err = h.start(cmd.Start)
+	}
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	h.process, h.input, h.console, h.exited = cmd.Process, input, console, exited
+	go func() {
+		defer close(exited)
+		_ = cmd.Wait()
+	}()
+	h.t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		<-exited
+		if log := console.Bytes(); h.t.Failed() {
+			h.t.Logf("%s, console tail:\n%s", h.Name, log[max(0, len(log)-3000):])
+		}
+	})
+}
+
+// PowerOff cuts the host's power.
+func (h *EmulatedHost) PowerOff() {
+	_ = h.process.Kill()
+	<-h.exited
+}
+
+// Down reports whether the host has been powered off or reset.
+func (h *EmulatedHost) Down() bool { return chans.IsClosed(h.exited) }
+
+// Console returns the console output since the last PowerOn.
+func (h *EmulatedHost) Console() string { return string(h.console.Bytes()) }
+
+// Type waits until the host has booted, and types a line at its shell.
+func (h *EmulatedHost) Type(line string) {
+	h.t.Helper()
+	h.await(regexp.MustCompile(hostReady + `(?s:.*)# `))
+	if _, err := fmt.Fprintln(h.input, line); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// Run runs a shell command on the host and returns its output. The command must exit with 0.
+func (h *EmulatedHost) Run(command string) string {
+	h.t.Helper()
+	h.commands++
+	h.Type(fmt.Sprintf(`echo "<"%[1]d">"; %s; echo "</"%[1]d $?">"`, h.commands, command))
+	found := h.await(regexp.MustCompile(fmt.Sprintf(`(?s)<%[1]d>(.*)</%[1]d (\d+)>`, h.commands)))
+	output := strings.TrimSpace(strings.ReplaceAll(found[1], "\r", ""))
+	if found[2] != "0" {
+		h.t.Fatalf("%s: exit status %s:\n%s", command, found[2], output)
+	}
+	return output
+}
+
+func (h *EmulatedHost) await(pattern *regexp.Regexp) []string {
+	h.t.Helper()
+	for deadline := time.Now().Add(3 * Timeout); ; time.Sleep(200 * time.Millisecond) {
+		if found := pattern.FindStringSubmatch(h.Console()); found != nil {
+			return found
+		}
+		if h.Down() || time.Now().After(deadline) {
+			h.t.Fatalf("host %s has not printed %s", h.Name, pattern)
+		}
+	}
+}
