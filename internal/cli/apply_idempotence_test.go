@@ -49,6 +49,7 @@ var sampledKinds = slices.DeleteFunc(slices.Clone(apply.Kinds), func(kind string
 // minimalMessages holds the required fields of each protobuf message type. The test adds these
 // fields when it sets a field in a message that the YAML document does not contain yet.
 var minimalMessages = map[protoreflect.Name]string{
+	"DirectBoot":       `{kernel: kernel}`,
 	"FloatingIPPort":   `{port: 80}`,
 	"BgpPeer":          `{address: 192.0.2.1, as: 64512, ownAs: 64513}`,
 	"NetworkInterface": `{networkId: default}`,
@@ -98,6 +99,8 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"MachineSpec.boot_url":                {`http://192.0.2.1/boot`},
 	"MachineSpec.max_memory_bytes":        {`4GiB`},
 	"MachineSpec.volume_ids":              {`[data]`},
+	"DirectBoot.kernel":                   {`kernel`},
+	"DirectBoot.initrd":                   {`initrd`},
 	"Model.profile":                       {`legacy`},
 	"NetworkInterface.addresses":          {`[10.7.0.9]`, `["FD00:7:0::9", 10.7.0.9]`},
 	"NetworkInterface.mac":                {`"52:54:00:AB:CD:EF"`},

@@ -263,7 +263,8 @@ func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter
 	if s.guests == nil {
 		return nil
 	}
-	return meter.New(m.serverID, s.guests, m.view.State, volumes)
+	domains, _ := s.xen.(hypervisor.Accountant)
+	return meter.New(m.serverID, s.guests, domains, m.view.State, volumes)
 }
 
 // newReporter constructs the component that keeps this server's record up to date.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
 // This file defines the optional capabilities of hypervisors and guests.
@@ -80,6 +81,12 @@ type Advertiser interface {
 	// Advertise adds the driver's capabilities and resources to a server's report, whose capacity and
 	// usage have been measured. It is called every few seconds.
 	Advertise(s *argonv1.Server) error
+}
+
+// Accountant is a Hypervisor whose guests use resources outside the cgroups of their processes.
+type Accountant interface {
+	// Usage returns the total CPU time and the current memory of each guest, by guest ID.
+	Usage(ctx context.Context) (map[string]cgroup.Usage, error)
 }
 
 // Receiver is a Hypervisor that supports incoming live migration.

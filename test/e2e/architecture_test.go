@@ -41,7 +41,7 @@ func TestArchitectures(t *testing.T) {
 			a := foreignMachine{cluster.For(t), cluster.S(1), name, board}
 			a.WatchInterval = 500 * time.Millisecond
 			awaitCapability(a.Cluster, "s2", board.Capability)
-			defer func() { _, _ = a.s.Exec(context.Background(), "machine", "rm", name, "--force") }()
+			defer func() { _, _ = a.s.Exec(context.Background(), "machine", "rm", name, "--force", "--yes") }()
 			if banner, ok := firmwareBanners[name]; ok {
 				a.document(a.runFirmware(banner)...)
 			} else {
@@ -73,7 +73,7 @@ func (a foreignMachine) runDebian() []string {
 	began := time.Now()
 	a.Argon(a.s, create...)
 	w := a.Watch(8080, a.s)
-	awaitCount(a.Cluster, w, 1)
+	awaitBoot(a.Cluster, w, 1)
 	a.T.Logf("booted in %v", time.Since(began))
 	if !a.Console(a.s, a.name).Succeeds("[ $(uname -m) = " + a.name + " ] && grep -qi cidata /dev/vdb") {
 		a.T.Error("the guest has another architecture, or no cloud-init seed")
@@ -86,7 +86,7 @@ func (a foreignMachine) runDebian() []string {
 	if err := home.Kill(a.T.Context()); err != nil {
 		a.T.Fatal(err)
 	}
-	awaitCount(a.Cluster, w, 2)
+	awaitBoot(a.Cluster, w, 2)
 	if err := home.Start(a.T.Context()); err != nil {
 		a.T.Fatal(err)
 	}
@@ -115,11 +115,11 @@ func (a foreignMachine) moveMemory(w *harness.Watcher) string {
 		return "no"
 	}
 	a.T.Logf("paused for %v by a live migration", a.Migrate(a.s, a.name, a.S(3)).Downtime)
-	awaitCount(a.Cluster, w, 1)
+	awaitBoot(a.Cluster, w, 1)
 	a.Argon(a.s, "machine", "checkpoint", a.name)
 	a.Argon(a.s, "machine", "suspend", a.name)
 	a.Argon(a.s, "machine", "resume", a.name, "--on", "s2")
-	awaitCount(a.Cluster, w, 1)
+	awaitBoot(a.Cluster, w, 1)
 	return "yes"
 }
 
@@ -159,7 +159,7 @@ func TestARM64Server(t *testing.T) {
 	c.Argon(s, "machine", "create", "web", "--image", "tiny", "--memory", "128MiB", "--replicas", "2", "--publish", "8080:80")
 	c.Healthy(s, "web")
 	w := c.Watch(8080, s)
-	awaitCount(c, w, 1)
+	awaitBoot(c, w, 1)
 	w.Stop()
 	checkRefused(c, "cannot cross architectures", "machine", "migrate", "web", "--to", "arm")
 	c.Argon(s, "machine", "stop", "web")

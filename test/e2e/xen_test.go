@@ -59,8 +59,11 @@ func newXenCluster(t *testing.T, names ...string) *xenCluster {
 		x.hosts[name].Join(c)
 		x.awaitServer(name)
 	}
+	debugHook(x) // TEMP
 	return x
 }
+
+var debugHook = func(*xenCluster) {} // TEMP
 
 func (x *xenCluster) argon(args ...string) string {
 	x.T.Helper()
@@ -108,9 +111,9 @@ func (x *xenCluster) home() (home, other *harness.EmulatedHost) {
 	return x.hosts["xen2"], x.hosts["xen1"]
 }
 
-// awaitCount waits until the guest has written more records in its nth boot. It fails the test if
+// awaitBoot waits until the guest has written more records in its nth boot. It fails the test if
 // the guest has lost a record, or has answered from an earlier boot.
-func awaitCount(c *harness.Cluster, w *harness.Watcher, boot int) {
+func awaitBoot(c *harness.Cluster, w *harness.Watcher, boot int) {
 	c.T.Helper()
 	from := w.Highest()
 	c.Eventually(fmt.Sprintf("the guest counts in boot %d", boot), func() bool {
@@ -125,10 +128,10 @@ func awaitCount(c *harness.Cluster, w *harness.Watcher, boot int) {
 // TestXenCluster moves a PV guest between two Xen servers in every way that Argon has.
 func TestXenCluster(t *testing.T) {
 	x := newXenCluster(t, "xen1", "xen2")
-	x.argon("machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "192MiB",
+	x.argon("machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "160MiB",
 		"--replicas", "3", "--publish", "8080:80", "--publish", "7007:7")
 	w := x.Watch(8080, x.S(1))
-	awaitCount(x.Cluster, w, 1)
+	awaitBoot(x.Cluster, w, 1)
 	x.migrate(w)
 	x.failOver(x.restoreCheckpoint(w))
 }
@@ -142,7 +145,7 @@ func (x *xenCluster) migrate(w *harness.Watcher) {
 		_, to := x.home()
 		echo.LongestGap()
 		m := x.MigrateTo(x.S(1), "web", to.Name)
-		awaitCount(x.Cluster, w, 1)
+		awaitBoot(x.Cluster, w, 1)
 		echo.WaitForProgress()
 		x.T.Logf("migration %d took %v; suspended for %v; the connection stalled for %v", i+1, m.Took, m.QEMU, echo.LongestGap())
 	}
@@ -155,15 +158,15 @@ func (x *xenCluster) restoreCheckpoint(w *harness.Watcher) *harness.Watcher {
 	// The checkpoint is taken by a daemon that has had to find the domain again.
 	home.Run(`kill -9 $(busybox ps | awk '/role=[d]aemon/ { print $1 }')`)
 	time.Sleep(2 * x.WatchInterval)
-	awaitCount(x.Cluster, w, 1)
+	awaitBoot(x.Cluster, w, 1)
 	before, _ := w.Last()
 	x.T.Log(x.argon("machine", "checkpoint", "web", "--name", "then"))
-	awaitCount(x.Cluster, w, 1)
+	awaitBoot(x.Cluster, w, 1)
 	w.Stop()
 	x.argon("machine", "stop", "web")
 	x.argon("machine", "resume", "web", "--from", "then", "--on", other.Name)
 	w = x.Watch(8080, x.S(1))
-	awaitCount(x.Cluster, w, 1)
+	awaitBoot(x.Cluster, w, 1)
 	after := w.Reports()[0]
 	if now, _ := x.home(); now != other || after.Boot != before.Boot || after.Count < before.Count {
 		x.T.Fatalf("restored %+v on %s, want the continuation of %+v on %s", after, now.Name, before, other.Name)
@@ -187,7 +190,7 @@ func (x *xenCluster) takeOver(w *harness.Watcher, boot int, name string, fault f
 	}
 	on := x.Running(x.S(1), "web", home.Name)
 	started := time.Since(began)
-	awaitCount(x.Cluster, w, boot)
+	awaitBoot(x.Cluster, w, boot)
 	x.T.Logf("%s: started on %s after %v, counting after %v (lease %v)", name, on, started, time.Since(began), emulatedLease)
 	return home
 }
@@ -215,7 +218,7 @@ func (x *xenCluster) failOver(w *harness.Watcher) {
 	x.argon("machine", "stop", "web")
 	x.argon("machine", "set", "web", "--hypervisor", "any")
 	x.argon("machine", "start", "web")
-	awaitCount(x.Cluster, w, 4)
+	awaitBoot(x.Cluster, w, 4)
 	x.Healthy(x.S(1), "web")
 	// A real-time process takes dom0's only vCPU from all other processes. The domain keeps running.
 	hang := func(h *host) {

@@ -27,7 +27,7 @@ var (
 
 // command returns the emulator's command line, without the data disk and the NIC.
 func (s System) command(t testing.TB) []string {
-	const options = "quiet mitigations=off nokaslr cryptomgr.notests"
+	const options = "quiet mitigations=off nokaslr cryptomgr.notests init_on_alloc=0 hardened_usercopy=off"
 	dir := build(t, "server.sh", s.kind+"-"+s.suite, s.kind, s.suite)
 	args := []string{
 		"qemu-system-aarch64", "-machine", "virt", "-cpu", "neoverse-n1",
@@ -37,7 +37,7 @@ func (s System) command(t testing.TB) []string {
 		args = []string{
 			// QEMU emulates AMD's virtualization extensions, so PVH and HVM domains work too.
 			hostEmulator, "-cpu", "qemu64,family=16,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+rdrand",
-			"-kernel", dir + "/xen", "-initrd", fmt.Sprintf("%[1]s/kernel console=hvc0 %s,%[1]s/initrd", dir, options),
+			"-kernel", dir + "/xen", "-initrd", fmt.Sprintf("%[1]s/kernel console=hvc0 clocksource=tsc tsc=reliable %s,%[1]s/initrd", dir, options),
 			"-append", "console=com1 com1=115200 dom0_mem=1280M,max:1280M spec-ctrl=no xpti=false bootscrub=off no_timer_check",
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/xen"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -23,6 +25,7 @@ import (
 type Meter struct {
 	serverID string
 	runner   proc.Runner
+	domains  hypervisor.Accountant
 	state    func() *catalog.State
 	volumes  *metrics.Volumes
 
@@ -30,9 +33,10 @@ type Meter struct {
 	network, writes host.Rates
 }
 
-// New returns a Meter for the workloads that runner lists.
-func New(serverID string, runner proc.Runner, state func() *catalog.State, volumes *metrics.Volumes) *Meter {
-	return &Meter{serverID: serverID, runner: runner, state: state, volumes: volumes}
+// New returns a Meter for the workloads that runner lists, and for those of domains, which may be
+// nil.
+func New(serverID string, runner proc.Runner, domains hypervisor.Accountant, state func() *catalog.State, volumes *metrics.Volumes) *Meter {
+	return &Meter{serverID: serverID, runner: runner, domains: domains, state: state, volumes: volumes}
 }
 
 // workTimeout bounds the time to list the running workloads.
@@ -48,11 +52,22 @@ func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {
 	}
 	pids := map[string]int{}
 	for _, r := range running {
-		pids[machine.MachineOf(strings.TrimPrefix(r.ID, app.ProcessPrefix))] = r.PID
+		if !strings.HasPrefix(r.ID, xen.ProcessPrefix) {
+			pids[machine.MachineOf(strings.TrimPrefix(r.ID, app.ProcessPrefix))] = r.PID
+		}
 	}
 	used, err := cgroup.ReadUsage(pids)
 	if err != nil {
 		return nil, err
+	}
+	if w.domains != nil {
+		guests, err := w.domains.Usage(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for id, u := range guests {
+			used[machine.MachineOf(id)] = u
+		}
 	}
 	devices, err := hostnic.TrafficBytes()
 	if err != nil {

@@ -68,3 +68,12 @@ func BootImages(m *argonv1.Machine) (names []string) {
 	}
 	return names
 }
+
+// AppArchitectures returns the architectures on which an app image runs, or nil if i is nil. An image
+// from before architectures were recorded is for x86-64.
+func AppArchitectures(i *argonv1.Image) []argonv1.Architecture {
+	if i != nil && len(i.GetArchitectures()) == 0 {
+		return []argonv1.Architecture{X86}
+	}
+	return i.GetArchitectures()
+}

@@ -35,9 +35,9 @@ func importCommand(sess *session.Session) *cobra.Command {
 		Use:   "import NAME FILE...",
 		Short: "Import a machine from disk files or a running host",
 		Long: `Creates a stopped machine from another platform's disks. The files are disk
-images, with the boot disk first; an OVA, a Proxmox VE backup or an Incus
-export; or a libvirt XML or OVF file with its disks. Their settings for vCPUs,
-memory, firmware, hardware and NICs become the defaults.
+images, with the boot disk first; an OVA, an XVA, a Proxmox VE backup or an
+Incus export; or a libvirt XML, xl or OVF file with its disks. Their settings
+for vCPUs, memory, firmware, hardware and NICs become the defaults.
 
 A disk may be in any image format (see "argon image import") or a VHD. List its
 backing files, parents and extents too, because no other file is read.

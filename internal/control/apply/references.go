@@ -27,6 +27,8 @@ var referenceFields = map[protoreflect.FullName]string{
 	"argon.v1.SecretRef.name":                      catalog.KindSecret,
 	"argon.v1.CreateMachineRequest.image":          catalog.KindImage,
 	"argon.v1.CreateVolumeRequest.image":           catalog.KindImage,
+	"argon.v1.DirectBoot.kernel":                   catalog.KindImage,
+	"argon.v1.DirectBoot.initrd":                   catalog.KindImage,
 	"argon.v1.CreateMachineRequest.on":             catalog.KindServer,
 	"argon.v1.CreateVolumeRequest.on":              catalog.KindServer,
 	"argon.v1.CreateVolumeRequest.snapshot_volume": catalog.KindVolume,

@@ -144,7 +144,7 @@ func (p *Planner) excludedServers(g *argonv1.App, place apps.Slot) (ids []string
 		}
 	}
 	for id, s := range p.st.Servers.All() {
-		if has[id] && id != place.ServerID || place.ServerID != "" && place.ServerID != id || !apps.MatchesServer(g, s) {
+		if has[id] && id != place.ServerID || place.ServerID != "" && place.ServerID != id || !apps.MatchesServer(p.st, g, s) {
 			ids = append(ids, id)
 		}
 	}
@@ -266,10 +266,10 @@ func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem s
 }
 
 // misplaced reports whether an instance is on a server that is outside the app's zone or lacks the
-// labels that the app requires.
+// labels or the architecture that the app requires.
 func (p *Planner) misplaced(g *argonv1.App, m *argonv1.Machine) bool {
 	server := p.st.Servers.Get(m.GetAssignment().GetServerId())
-	return server != nil && !apps.MatchesServer(g, server)
+	return server != nil && !apps.MatchesServer(p.st, g, server)
 }
 
 // onLostServer reports whether an instance is bound to a server that has failed, so that the

@@ -46,6 +46,8 @@ type Board struct {
 	MaxMemory, MemoryStep uint64
 	// Migratable is true if QEMU can save and restore the board's state.
 	Migratable bool
+	// Hotplug is true if a guest's kernel detects new disks and NICs by itself.
+	Hotplug bool
 }
 
 // Transport is a bus for virtio devices.
@@ -64,7 +66,7 @@ var boards = []Board{
 	{
 		Architecture: record.X86, Capability: argonv1.Capability_CAPABILITY_QEMU_X86_64,
 		Emulator: "qemu-system-x86_64", Packages: []string{"qemu-system-x86"},
-		VariablesBytes: 1 << 20, Transport: PCI, Console: "ttyS0", Migratable: true,
+		VariablesBytes: 1 << 20, Transport: PCI, Console: "ttyS0", Migratable: true, Hotplug: true,
 	},
 	{
 		Architecture: record.ARM64, Capability: argonv1.Capability_CAPABILITY_QEMU_AARCH64,
@@ -78,12 +80,13 @@ var boards = []Board{
 		Emulator: "qemu-system-ppc64", Packages: []string{"qemu-system-ppc"},
 		// The emulator does not implement the speculation controls that the machine has by default.
 		Machine: "pseries", Options: "cap-cfpc=broken,cap-sbbc=broken,cap-ibs=broken,cap-ccf-assist=off", CPU: "power9",
-		Firmware: "SLOF", Transport: PCI, Console: "hvc0", MemoryStep: 256 << 20, Migratable: true,
+		Firmware: "SLOF", Transport: PCI, Console: "hvc0", MemoryStep: 256 << 20,
+		// The board is not migratable, because a guest can hang after QEMU 7.2 has restored its state.
 	},
 	{
 		Architecture: argonv1.Architecture_ARCHITECTURE_S390X, Capability: argonv1.Capability_CAPABILITY_QEMU_S390X,
 		Emulator: "qemu-system-s390x", Packages: []string{"qemu-system-s390x"},
-		Machine: "s390-ccw-virtio", Firmware: "s390-ccw", Transport: CCW, Console: "ttysclp0", MaxCPUs: 248, Migratable: true,
+		Machine: "s390-ccw-virtio", Firmware: "s390-ccw", Transport: CCW, Console: "ttysclp0", MaxCPUs: 248, Migratable: true, Hotplug: true,
 	},
 	{
 		Architecture: argonv1.Architecture_ARCHITECTURE_RISCV64, Capability: argonv1.Capability_CAPABILITY_QEMU_RISCV64,

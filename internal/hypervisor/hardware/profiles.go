@@ -229,7 +229,7 @@ func MaxDisks(m *argonv1.Model) int {
 
 // SupportsHotplug reports whether disks can be attached to a running machine.
 func SupportsHotplug(m *argonv1.Model) bool {
-	if transport := BoardOf(m.GetArchitecture()).Transport; transport != PCI && transport != CCW {
+	if !BoardOf(m.GetArchitecture()).Hotplug {
 		return false
 	}
 	resolved := Resolve(m)

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -274,7 +275,10 @@ func (r *run) testSaveRestore(g hypervisor.Guest, id string) hypervisor.Guest {
 	r.ok(g.Pause(r.Context()))
 	saved, err := saver.Save(r.Context(), false)
 	r.ok(err)
-	memory, err := io.ReadAll(saved.Memory)
+	memory, err := os.Create(filepath.Join(r.TempDir(), "memory"))
+	r.ok(err)
+	defer memory.Close()
+	size, err := io.Copy(memory, saved.Memory)
 	r.ok(errors.Join(err, saved.Memory.Close()))
 	if now, err := g.Status(r.Context()); err != nil || now.State == hypervisor.Running {
 		r.Fatalf("guest status after Save = %+v, %v; want not running", now, err)
@@ -283,13 +287,13 @@ func (r *run) testSaveRestore(g hypervisor.Guest, id string) hypervisor.Guest {
 
 	spec, broken := r.Spec(id), errors.New("stream interrupted")
 	spec.Machine = platform.Machine
-	if _, err := restorer.Restore(r.Context(), spec, io.MultiReader(bytes.NewReader(memory[:len(memory)/2]), failingReader{broken})); !errors.Is(err, broken) {
+	if _, err := restorer.Restore(r.Context(), spec, io.MultiReader(io.NewSectionReader(memory, 0, size/2), failingReader{broken})); !errors.Is(err, broken) {
 		r.Fatalf("restore from an interrupted stream: %v", err)
 	}
 	r.checkGuests()
 	spec = r.Spec(id) // The failed guest may have taken a veth pair with it.
 	spec.Machine = platform.Machine
-	g, err = restorer.Restore(r.Context(), spec, bytes.NewReader(memory))
+	g, err = restorer.Restore(r.Context(), spec, io.NewSectionReader(memory, 0, size))
 	r.ok(err)
 	r.waitStatus(g, hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest})
 	r.ok(g.Resume(r.Context()))

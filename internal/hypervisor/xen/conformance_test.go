@@ -147,12 +147,12 @@ func conforms(t *testing.T, mode argonv1.XenMode, socket string) {
 			must(t, errors.Join(netlink.LinkAdd(veth), os.MkdirAll(o.Dir(id), 0o700)))
 			t.Cleanup(func() { _ = netlink.LinkDel(veth) })
 			s := hypervisor.Spec{
-				ID: id, Name: "test", Dir: o.Dir(id), CPUs: 1, MemoryBytes: 192 << 20, Model: hypervisor.Model{XenMode: mode},
+				ID: id, Name: "test", Dir: o.Dir(id), CPUs: 1, MemoryBytes: 160 << 20, Model: hypervisor.Model{XenMode: mode},
 				Disks:    []hypervisor.Disk{{Socket: socket}},
 				Networks: []hypervisor.Network{{Kind: hypervisor.Veth, End: veth.PeerName, MAC: "52:54:00:00:00:01"}},
 			}
 			if mode == hardware.XenHVM { // Nested in an emulator, the BIOS takes minutes to read a kernel.
-				s.Kernel = hypervisor.Kernel{Path: *guestImage + ".kernel", Initrd: *guestImage + ".initrd", CommandLine: "console=ttyS0 quiet no_timer_check"}
+				s.Kernel = hypervisor.Kernel{Path: *guestImage + ".kernel", Initrd: *guestImage + ".initrd", CommandLine: "console=ttyS0 quiet no_timer_check mitigations=off nokaslr cryptomgr.notests"}
 			}
 			return s
 		},

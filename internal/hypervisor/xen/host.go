@@ -11,14 +11,17 @@ import (
 	"os/exec"
 	"os/user"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/install"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/fence"
+	"github.com/argon-cluster/argon/internal/hypervisor/xen/hypercall"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/xl"
 )
 
@@ -105,4 +108,18 @@ func StartFence(ctx context.Context, log *slog.Logger) (setDeadlines func(map[st
 		return nil, func() {}
 	}
 	return f.SetDeadlines, f.Close
+}
+
+// Usage implements hypervisor.Accountant.
+func (h *Hypervisor) Usage(ctx context.Context) (map[string]cgroup.Usage, error) {
+	ids, err := h.List(ctx)
+	domains, domainsErr := h.xen.Domains()
+	used := map[string]cgroup.Usage{}
+	for _, id := range ids {
+		uuid := uuidOf(id)
+		if i := slices.IndexFunc(domains, func(d hypercall.Domain) bool { return d.UUID == uuid }); i >= 0 {
+			used[id] = cgroup.Usage{CPU: domains[i].CPU, MemoryBytes: domains[i].MemoryBytes}
+		}
+	}
+	return used, cmp.Or(err, domainsErr)
 }

@@ -99,7 +99,7 @@ func (g *guest) restore(ctx context.Context, memory io.Reader) error {
 	copied := make(chan error, 1)
 	go func() {
 		defer w.Close()
-		_, err := io.Copy(w, memory)
+		_, err := io.CopyBuffer(struct{ io.Writer }{w}, memory, make([]byte, 1<<20))
 		copied <- err
 	}()
 	err = g.do(ctx, shim.Request{Op: shim.Restore, File: r})

@@ -187,7 +187,8 @@ func (h *Hypervisor) startShim(ctx context.Context, spec hypervisor.Spec) (*gues
 	if err := h.awaitDestroyed(ctx, spec.ID); err != nil {
 		return nil, err
 	}
-	if err := shim.WriteConfig(shim.Config{Spec: spec, UUID: uuidOf(spec.ID), Scheduler: h.info.Scheduler}); err != nil {
+	config := shim.Config{Spec: spec, UUID: uuidOf(spec.ID), Scheduler: h.info.Scheduler, StopAndCopy: spec.Model.XenMode == hardware.XenPV && !h.info.Shadow}
+	if err := shim.WriteConfig(config); err != nil {
 		return nil, fmt.Errorf("write the domain's configuration: %w", err)
 	}
 	pid, err := h.opts.Runner.Start(ctx, proc.Process{

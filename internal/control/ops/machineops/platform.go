@@ -115,3 +115,13 @@ func claimBootImages(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) er
 	}
 	return checkImages(st, m, record.BootImages(m)...)
 }
+
+// acceptsDevices reports whether the platform of a running machine allows a change of its NICs, or of
+// its disks and media. The disk bus may impose further limits.
+func acceptsDevices(m *argonv1.Machine, nics, storage bool) bool {
+	model := m.GetSpec().GetModel()
+	if m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN && hardware.XenMode(model) == hardware.XenHVM {
+		return !nics && !storage
+	}
+	return !nics || hardware.BoardOf(model.GetArchitecture()).Hotplug
+}

@@ -170,6 +170,9 @@ func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		return ops.Errorf(ops.ReasonBusy, "%s is stopping: wait until it has stopped", ops.Resource{Kind: "machine", Name: name})
 	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s is being migrated or restarted: wait until it is running again", ops.Resource{Kind: "machine", Name: name})
+	case runs && !acceptsDevices(m, nics, drives || changesDisks(req)):
+		return ops.Errorf(ops.ReasonRunning, "%s is running, and its hardware does not support hot-plugging this device", ops.Resource{Kind: "machine", Name: name}).
+			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	case runs: // record the active hardware now, in case the agent has not recorded it yet
 		m.Assignment.ActiveHardware = record.EffectiveHardware(old)
 	}

@@ -55,7 +55,7 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 		accepts = record.AcceptsMounts
 	}
 	for id, s := range st.Servers.All() {
-		if !accepts(s) || !MatchesServer(g, s) {
+		if !accepts(s) || !MatchesServer(st, g, s) {
 			continue
 		}
 		n := at[id]
@@ -83,10 +83,14 @@ func hasVolumeElsewhere(st *catalog.State, g *argonv1.App, number uint32, server
 	})
 }
 
-// MatchesServer reports whether a server has the zone and labels that the app requires.
-func MatchesServer(g *argonv1.App, s *argonv1.Server) bool {
+// MatchesServer reports whether a server has the architecture, zone and labels that the app requires.
+func MatchesServer(st *catalog.State, g *argonv1.App, s *argonv1.Server) bool {
 	if at := record.ServerMount(g.GetSpec().GetTemplate()); at != nil {
 		return at.GetServerId() == s.GetMeta().GetId()
+	}
+	image := st.Images.Get(g.GetSpec().GetTemplate().GetContainer().GetImageId())
+	if image != nil && !slices.Contains(record.AppArchitectures(image), record.ServerArchitecture(s)) {
+		return false
 	}
 	if zone := g.GetSpec().GetZone(); zone != "" && !record.InZone(s, zone) {
 		return false

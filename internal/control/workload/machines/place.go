@@ -42,7 +42,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
 		d.App, d.On, d.Zone, d.Labels = c.GetAppId(), c.GetServerId(), g.GetSpec().GetZone(), g.GetSpec().GetServerLabels()
-		d.HostArchitectures = imageArchitectures(st, m)
+		d.HostArchitectures = record.AppArchitectures(st.Images.Get(m.GetSpec().GetContainer().GetImageId()))
 	}
 	if mount := record.ServerMount(m.GetSpec()); mount != nil {
 		d.On, d.ServerMount = mount.GetServerId(), true
@@ -57,16 +57,6 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		}
 	}
 	return d
-}
-
-// imageArchitectures returns the architectures on which an app instance can run, or nil if it runs
-// on all. Images from before architectures were recorded are for x86-64.
-func imageArchitectures(st *catalog.State, m *argonv1.Machine) []argonv1.Architecture {
-	i := st.Images.Get(m.GetSpec().GetContainer().GetImageId())
-	if i != nil && len(i.GetArchitectures()) == 0 {
-		return []argonv1.Architecture{record.X86}
-	}
-	return i.GetArchitectures()
 }
 
 // requiredCPULevel returns the x86-64 microarchitecture level that a server must support if the

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"time"
 )
 
 // ID identifies a domain on this host. Xen eventually reuses the ID of a destroyed domain.
@@ -42,6 +43,8 @@ type Domain struct {
 	UUID        UUID
 	State       State
 	MemoryBytes uint64
+	// CPU is the total run time of the vCPUs.
+	CPU time.Duration
 	// dying is set for a destroyed domain whose memory is still mapped somewhere.
 	dying bool
 }
@@ -58,7 +61,9 @@ type domainInfo struct {
 	ID, _ ID
 	Flags uint32
 	Pages uint64
-	_     [60]byte
+	_     [40]byte
+	CPU   time.Duration
+	_     [12]byte
 	UUID  UUID
 }
 
@@ -81,7 +86,7 @@ func (c *Client) next(first ID) (Domain, error) {
 	}
 	var info domainInfo
 	_, err := binary.Decode(c.buffer[resultOffset:], binary.LittleEndian, &info)
-	d := Domain{ID: info.ID, UUID: info.UUID, MemoryBytes: info.Pages * pageBytes, dying: info.Flags&flagDying != 0}
+	d := Domain{ID: info.ID, UUID: info.UUID, MemoryBytes: info.Pages * pageBytes, CPU: info.CPU, dying: info.Flags&flagDying != 0}
 	if info.Flags&flagShutdown != 0 {
 		d.State = PoweredOff + State(uint8(info.Flags>>shutdownShift))
 	}

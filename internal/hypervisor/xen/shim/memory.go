@@ -1,7 +1,6 @@
 package shim
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -10,7 +9,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -18,12 +16,11 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/chans"
-	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/hypercall"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/xl"
 )
 
-// This file saves, restores and live-migrates the domain.
+// This file saves and restores the domain.
 //
 // Xen reads a guest's state only after the guest has suspended itself. xl resumes the guest as soon as
 // it has finished or failed, which is too early for Argon. The shim therefore pauses the domain while
@@ -31,13 +28,13 @@ import (
 
 const (
 	// suspendPollInterval is how often the shim checks whether the guest has suspended itself.
-	suspendPollInterval = 5 * time.Millisecond
+	suspendPollInterval = 50 * time.Millisecond
 	// restored is the target's answer to a successful live migration. Any other line is an error.
 	restored = "restored\n"
 	// relayCommand is the transport of `xl migrate`. It connects xl to the shim.
 	relayCommand = "cat <&" + xl.StreamFD + " & exec cat >&" + xl.StreamFD
 	// streamBufferBytes is the size of the reads and writes of a domain's memory.
-	streamBufferBytes = 256 << 10
+	streamBufferBytes = 1 << 20
 )
 
 // outgoing is a run of `xl save` or `xl migrate`.
@@ -45,6 +42,9 @@ type outgoing struct {
 	xl *xl.Process
 	// stream is the shim's end of xl's stream. For a save, it is nil until the guest is to suspend.
 	stream *os.File
+
+	// preCopy is true for `xl migrate`.
+	preCopy bool
 
 	// The remaining fields apply to a live migration. The result is valid once answered is closed.
 	target      net.Conn
@@ -60,11 +60,13 @@ func (o *outgoing) isMigration() bool { return o != nil && o.target != nil }
 // suspended state. A pause stays in force.
 func (s *shim) endOutgoing() {
 	o := s.outgoing
+	if o.isMigration() {
+		_ = o.target.Close()
+	}
 	switch {
 	case o == nil:
 		return
-	case o.isMigration():
-		_ = o.target.Close()
+	case o.preCopy: // Closing the stream makes xl give up.
 	case o.stream == nil:
 		o.xl.Kill() // xl has not touched the domain yet.
 	default:
@@ -129,6 +131,7 @@ func (s *shim) suspendForSave(ctx context.Context) (err error) {
 		return nil
 	}
 	if o.stream, err = os.OpenFile(s.savePath(), os.O_RDONLY|unix.O_NONBLOCK, 0); err == nil {
+		growPipe(o.stream)
 		err = s.awaitSuspend(ctx)
 	}
 	if err != nil {
@@ -171,6 +174,7 @@ func (s *shim) restore(from io.ReadCloser) error {
 	if err != nil {
 		return err
 	}
+	growPipe(w)
 	p, err := xl.Start(s.life, r, "restore", "-p", "-e", config, "/proc/self/fd/"+xl.StreamFD)
 	_ = r.Close()
 	s.use(w, func() { _ = copyStream(w, saved, new(atomic.Uint64)) }) // xl reports a truncated stream.
@@ -183,113 +187,11 @@ func (s *shim) restore(from io.ReadCloser) error {
 	return s.connect()
 }
 
-// receive is the target side of a live migration.
-func (s *shim) receive(conn *net.UnixConn) {
-	_ = s.exclusively(s.life, func() error {
-		if s.id != 0 {
-			return nil // Only the first connection counts.
-		}
-		if err := s.restore(conn); err != nil {
-			fmt.Fprintln(conn, err)
-			return s.exitOn(err)
-		}
-		s.publish()
-		_, err := io.WriteString(conn, restored)
-		return err
-	})
-}
-
-// send starts a live migration, and returns when only the final pass over the memory remains.
-//
-// The shim plays the receiver for `xl migrate`, but never acknowledges the transfer. The domain
-// therefore stays suspended until the shim is killed, or closes the stream to abort the migration.
-func (s *shim) send(ctx context.Context, socket *os.File) error {
-	if s.paused {
-		return errors.New("a paused Xen domain cannot be live-migrated")
+// growPipe enlarges a pipe's buffer if it can, because system calls are slow in a PV dom0.
+func growPipe(pipe *os.File) {
+	if raw, err := pipe.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _, _ = unix.FcntlInt(fd, unix.F_SETPIPE_SZ, streamBufferBytes) })
 	}
-	s.endOutgoing()
-	target, err := net.FileConn(socket)
-	if err != nil {
-		return err
-	}
-	o := &outgoing{target: target, answered: make(chan struct{})}
-	if o.xl, o.stream, err = s.startMigrate(); err != nil {
-		return errors.Join(err, target.Close())
-	}
-	s.outgoing, s.downtime = o, 0
-	s.sent.Store(0)
-	// These tasks must not close the stream, because xl would then resume the guest.
-	s.tasks.Go(func() {
-		defer context.AfterFunc(s.life, func() { _ = o.stream.Close() })()
-		_ = copyStream(target, o.stream, &s.sent) // The target's answer tells the outcome.
-	})
-	s.use(target, func() {
-		defer close(o.answered)
-		o.result = readAnswer(target)
-	})
-	if err = s.awaitSuspend(ctx); err == nil {
-		err = s.disks.drain(ctx)
-	}
-	if err != nil {
-		return errors.Join(err, s.resume())
-	}
-	s.status = hypervisor.Status{State: hypervisor.Switchover}
-	return nil
-}
-
-// startMigrate runs `xl migrate`, and returns the stream that xl sends.
-func (s *shim) startMigrate() (p *xl.Process, stream *os.File, err error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, nil, fmt.Errorf("create migration stream: %w", err)
-	}
-	_ = unix.SetNonblock(fds[0], true) // This lets Close interrupt a read.
-	stream, theirs := os.NewFile(uintptr(fds[0]), "migration"), os.NewFile(uintptr(fds[1]), "migration")
-	defer theirs.Close()
-	if _, err = stream.WriteString(xl.ReceiverBanner); err == nil {
-		p, err = xl.Start(s.life, theirs, "migrate", "-s", "", s.id.String(), relayCommand)
-	}
-	if err != nil {
-		return nil, nil, errors.Join(err, stream.Close())
-	}
-	return p, stream, nil
-}
-
-func readAnswer(target io.Reader) error {
-	switch line, _ := bufio.NewReader(io.LimitReader(target, 500)).ReadString('\n'); line {
-	case restored:
-		return nil
-	case "":
-		return errors.New("the connection to the target was closed")
-	default:
-		return fmt.Errorf("the target reported: %q", strings.TrimSpace(line))
-	}
-}
-
-// finish waits until the target has restored the domain.
-func (s *shim) finish(ctx context.Context) error {
-	o := s.outgoing
-	if !o.isMigration() {
-		return errors.New("no live migration is in progress")
-	}
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-o.xl.Done:
-		return cmp.Or(o.xl.Wait(), errors.New("xl exited during the live migration"))
-	case <-o.answered:
-	}
-	if o.result == nil {
-		s.status, s.downtime = hypervisor.Status{State: hypervisor.Migrated}, time.Since(o.suspendedAt)
-	}
-	return o.result
-}
-
-func (s *shim) stopSending() error {
-	if s.status.State != hypervisor.Switchover {
-		return nil
-	}
-	return s.resume()
 }
 
 // copyStream copies a domain's memory, and adds the number of bytes to count.

@@ -72,6 +72,8 @@ type Config struct {
 	UUID hypercall.UUID
 	// Scheduler is the name of Xen's CPU scheduler.
 	Scheduler string
+	// StopAndCopy is true if the guest must be suspended for the whole of a migration.
+	StopAndCopy bool
 }
 
 const maxMessageBytes = 16 << 10

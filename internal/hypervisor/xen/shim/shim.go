@@ -31,7 +31,7 @@ import (
 )
 
 // pollInterval is how often the shim checks whether its domain has shut down.
-const pollInterval = 200 * time.Millisecond
+const pollInterval = 500 * time.Millisecond
 
 type shim struct {
 	// life ends when the shim exits. Work that must not be interrupted by a canceled request uses it.

@@ -17,6 +17,9 @@ type Info struct {
 	FreeBytes uint64
 	// PV and HVM report which kinds of domain the host can run. HVM includes PVH.
 	PV, HVM bool
+	// Shadow is true if Xen was built with shadow paging. Without it, Xen cannot track the pages that a
+	// PV domain writes.
+	Shadow bool
 	// FixedDom0Memory is false if dom0 was booted with all of the host's memory.
 	FixedDom0Memory bool
 }
@@ -47,7 +50,7 @@ func parseInfo(output string) (Info, error) {
 	has := func(capability string) bool { return slices.Contains(strings.Fields(fields["virt_caps"]), capability) }
 	return Info{
 		Version: fields["xen_version"], Scheduler: fields["xen_scheduler"], CPUs: uint32(cpus), FreeBytes: freeMiB << 20,
-		PV: has("pv"), HVM: has("hvm") && (has("hap") || has("shadow")),
+		PV: has("pv"), HVM: has("hvm") && (has("hap") || has("shadow")), Shadow: has("shadow"),
 		FixedDom0Memory: strings.Contains(fields["xen_commandline"], "dom0_mem="),
 	}, nil
 }
