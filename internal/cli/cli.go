@@ -103,7 +103,8 @@ several), or to any server with --server and a client certificate.`,
 	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), events.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
 		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
-	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewXenShimCommand(sess), helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
+	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
+	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess))
 	root.SetFlagErrorFunc(command.FlagError)
 	root.SetUsageFunc(command.PrintUsage)
 	completion.SetUp(root)

@@ -100,7 +100,7 @@ func (o *Options) openXen(ctx context.Context, p paths, runner proc.Runner) (clo
 		return func() {}, nil
 	}
 	driver, err := xen.New(ctx, xen.Options{
-		Runner: runner, RunnerPID: os.Getppid(), Shim: []string{"/proc/self/exe", "xen-shim"}, Dir: p.machine, SpoolDir: p.spool(), Log: o.Log,
+		Runner: runner, RunnerPID: os.Getppid(), Shim: []string{"/proc/self/exe", "xen-shim"}, Dir: p.machine, SpoolDir: p.spool(), HelperDir: p.dir, Log: o.Log,
 	})
 	if err == nil {
 		o.xen = driver

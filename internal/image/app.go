@@ -82,9 +82,11 @@ func (s *Store) stage(ctx context.Context, id string, file *os.File, staged *Sta
 	if err != nil {
 		return nil, err
 	}
-	size, err := padToSector(file, about.Size())
-	if err != nil {
-		return nil, err
+	size := about.Size()
+	if !staged.Format.IsBootFile() {
+		if size, err = padToSector(file, size); err != nil {
+			return nil, err
+		}
 	}
 	sum, err := sumFile(ctx, file, size, func(done int64) { progress(Progress{"checking", done, size}) })
 	if err != nil {

@@ -1,7 +1,6 @@
 package image
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"os/exec"
@@ -45,7 +44,7 @@ func TestBootFilesAreStoredAsGiven(t *testing.T) {
 			t.Fatal(err)
 		}
 		stored, _ := os.ReadFile(s.Path(string(format)))
-		if string(bytes.TrimRight(stored, "\x00")) != content || record.FormatArchitectures(staged.Architectures) != want {
+		if string(stored) != content || record.FormatArchitectures(staged.Architectures) != want {
 			t.Errorf("%s: stored %.80q for %v", format, stored, staged.Architectures)
 		}
 	}

@@ -49,7 +49,7 @@ type Progress struct {
 type Staged struct {
 	Format Format
 	Hints  Hints
-	// Size is the virtual disk size in bytes, a multiple of 512.
+	// Size is the virtual disk size in bytes, a multiple of 512. A kernel or an initrd has its own size.
 	Size int64
 	// SHA256 is the hex digest of the raw image.
 	SHA256 string

@@ -7,7 +7,7 @@ import (
 )
 
 // Kernel and Initrd are the formats of the files for direct kernel boot. They are stored as given,
-// except for padding with zeros, which both formats allow.
+// without padding, because Xen reads the size of a gzip file from its last bytes.
 const (
 	Kernel Format = "kernel"
 	Initrd Format = "initrd"

@@ -24,7 +24,9 @@ func TestXenMachines(t *testing.T) {
 	if err := errors.Join(os.WriteFile(config, []byte(text), 0o600), os.WriteFile(data, make([]byte, 1<<20), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	x.argon("machine", "import", "web", config, image+".ext4", data, "--publish", "8080:80", "--cloud-init", "--cpu-weight", "200")
+	x.argon("machine", "import", "web", config, image+".ext4", data, "--publish", "8080:80", "--cpu-weight", "200")
+	x.argon("machine", "cloud-init", "web", "--user", "debian")
+	x.argon("machine", "start", "web")
 	w := x.Watch(8080, x.S(1))
 	awaitBoot(x.Cluster, w, 1)
 	guest := x.Console(x.S(1), "web")
@@ -48,9 +50,9 @@ func TestXenMachines(t *testing.T) {
 	x.argon("machine", "resume", "web")
 	awaitBoot(x.Cluster, w, 2)
 
-	// A new supervisor must destroy the old domain and take over the watchdog before it fires.
+	// After the supervisor is killed, its domain must be destroyed before the watchdog fires.
 	host := x.hosts["xen1"]
-	host.Run("kill -9 $(cat /run/argon-xen/owner); sleep 1; (argon server >/dev/null 2>&1 &)")
+	host.Run("kill -9 $(cat /run/argon-xen/owner); sleep 1; argon xen-cleanup; ! xl list | grep web && (argon server >/dev/null 2>&1 &)")
 	awaitBoot(x.Cluster, w, 3)
 
 	x.argon("machine", "rm", "web", "--force", "--yes")

@@ -56,7 +56,7 @@ func newXenCluster(t *testing.T, names ...string) *xenCluster {
 	x.argon("image", "import", "guest", image)
 	x.refuses("no available server has Xen with support for mode pv", "machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv")
 	for _, name := range names {
-		x.hosts[name].Join(c)
+		x.hosts[name].Join(c, "--roles", "compute,store") // etcd would use all of a nested dom0's CPU.
 		x.awaitServer(name)
 	}
 	debugHook(x) // TEMP

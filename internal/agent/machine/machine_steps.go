@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // This file executes the steps that machine.go and status.go choose.
@@ -351,7 +351,8 @@ func (rc *Reconciler) driverFor(m *argonv1.Machine) (hypervisor.Hypervisor, hype
 
 // accelerationFor returns the acceleration with which this server boots a machine.
 func (rc *Reconciler) accelerationFor(m *argonv1.Machine) (hypervisor.Acceleration, error) {
-	platform, server := hardware.PlatformOf(m.GetSpec()), rc.View.State().Servers.Get(rc.ServerID)
+	st := rc.View.State()
+	platform, server := machines.PlatformOf(st, m), st.Servers.Get(rc.ServerID)
 	switch {
 	case record.IsContainer(m):
 		return hypervisor.Host, nil

@@ -129,7 +129,7 @@ func resourcesDiffer(capacity, a, b *argonv1.Resources) bool {
 	differ := func(most, a, b uint64) bool { return max(a, b)-min(a, b) > most }
 	return differ(capacity.GetMemoryBytes()/10, a.GetMemoryBytes(), b.GetMemoryBytes()) ||
 		differ(capacity.GetDiskBytes()/100, a.GetDiskBytes(), b.GetDiskBytes()) ||
-		a.GetCpus() != b.GetCpus() || a.GetLargestFileBytes() != b.GetLargestFileBytes()
+		a.GetCpus() != b.GetCpus() || a.GetLargestFileBytes() != b.GetLargestFileBytes() || a.GetXenMemoryBytes() != b.GetXenMemoryBytes()
 }
 
 // directoryEvent returns the event for a data directory that has filled up or has free space again,

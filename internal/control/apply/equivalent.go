@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // The cluster fills in defaults and normalises values when it stores a resource. This file mirrors
@@ -20,6 +22,8 @@ func same(f protoreflect.FieldDescriptor, want, have protoreflect.Value) bool {
 	switch {
 	case want.Equal(have):
 		return true
+	case f.FullName() == "argon.v1.Model.architecture":
+		return want.Enum() == record.X86.Number() && have.Enum() == 0
 	case f.Kind() != protoreflect.StringKind || f.IsMap():
 		return false
 	case !f.IsList():
@@ -77,7 +81,7 @@ func sameNetwork(a, b string) bool {
 // emptyMeansAbsent reports whether m is empty and has a type for which an empty message is
 // equivalent to an unset field.
 func emptyMeansAbsent(m protoreflect.Message) bool {
-	return proto.Size(m.Interface()) == 0 && slices.Contains([]protoreflect.Name{"Limits", "Model", "Storage"}, m.Descriptor().Name())
+	return proto.Size(m.Interface()) == 0 && slices.Contains([]protoreflect.Name{"DirectBoot", "Limits", "Model", "Storage"}, m.Descriptor().Name())
 }
 
 // listKeys returns the fields that identify an element in a list of messages. Some element types,

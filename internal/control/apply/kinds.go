@@ -111,7 +111,7 @@ var kinds = []kind{
 		},
 		defaulted: []string{
 			"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.volume_ids", "spec.networks", "spec.networks.mac",
-			"spec.firmware", "spec.on_failure", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
+			"spec.model.architecture", "spec.firmware", "spec.on_failure", "spec.checkpoints_kept", "spec.stop_timeout", "spec.container.secrets.path",
 		},
 		read:   (*State).readMachines,
 		write:  writeMachine,

@@ -122,7 +122,7 @@ func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.
 		}
 		servers, err := p.ledger.PlaceReplicas(replicas)
 		if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // sharing a server is better than having no volume
-			replicas.Never = nil
+			replicas.Never = slices.DeleteFunc(replicas.Never, func(id string) bool { return apps.MatchesServer(p.st, g, p.st.Servers.Get(id)) })
 			return p.ledger.PlaceReplicas(replicas)
 		}
 		return servers, err

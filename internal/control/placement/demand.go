@@ -193,10 +193,7 @@ func (l *Ledger) chooser(d *Demand) *chooser {
 // free returns the capacity that a server has for the workload, including any that the workload
 // already holds there.
 func (t *chooser) free(c *candidate) (cpus uint32, memory uint64) {
-	cpus, memory = c.cpus, c.memory
-	if c.xen {
-		memory = *c.pools.of(t.usesXen(c))
-	}
+	cpus, memory = c.cpus, t.freeMemory(c)
 	if t.at == int(c.place) {
 		return cpus + t.Held.CPUs, memory + t.Held.MemoryOn(c.server)
 	}

@@ -3,6 +3,8 @@ package placement
 import (
 	"fmt"
 	"slices"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Margin proves, without simulating placement, that the remaining servers have capacity for the
@@ -41,6 +43,7 @@ func (m *Margin) Add(d Demand) {
 	for _, c := range must {
 		kind.conditions += c.none.Error()
 	}
+	kind.conditions += record.FormatArchitectures(d.HostArchitectures)
 	if d.Started != nil { // Add the active hardware to the key, because the error text does not identify the CPU model.
 		kind.conditions += fmt.Sprint(d.Started)
 	}
@@ -101,7 +104,7 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 			if !t.fits(c, must) {
 				return 0
 			}
-			return min(float64(c.cpus-d.CPUs)/max(1, cpus), float64(c.memory-t.memoryNeeded(c))/max(1, memory))
+			return min(float64(c.cpus-d.CPUs)/max(1, cpus), float64(t.freeMemory(c)-t.memoryNeeded(c))/max(1, memory))
 		})
 		if parts <= 2 {
 			return false

@@ -65,6 +65,14 @@ func (d *Demand) native(c *candidate) bool {
 // usesXen reports whether a server would run the workload as a Xen domain.
 func (d *Demand) usesXen(c *candidate) bool { return c.xen && d.Platform.UsesXen(c.server) }
 
+// freeMemory returns the free memory of a server that the workload could use.
+func (d *Demand) freeMemory(c *candidate) uint64 {
+	if c.xen {
+		return *c.pools.of(d.usesXen(c))
+	}
+	return c.memory
+}
+
 // supports reports whether a server has an architecture and a hypervisor that suit the workload.
 func (d *Demand) supports(c *candidate) bool {
 	switch {

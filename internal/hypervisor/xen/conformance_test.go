@@ -132,7 +132,7 @@ func conforms(t *testing.T, mode argonv1.XenMode, socket string) {
 	root, veths := t.TempDir(), 0
 	o := Options{
 		Runner: newRunner(t), RunnerPID: os.Getpid(), Shim: []string{"/proc/self/exe", "shim"},
-		Dir: func(id string) string { return filepath.Join(root, id) }, SpoolDir: root, Log: slog.Default(),
+		Dir: func(id string) string { return filepath.Join(root, id) }, SpoolDir: root, HelperDir: root, Log: slog.Default(),
 	}
 	hypervisortest.Run(t, hypervisortest.Options{
 		NoDiskLimits: true, BootMessage: "boot, counter was",

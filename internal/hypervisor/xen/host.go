@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	_ "embed"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"os/exec"
 	"os/user"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -49,6 +51,21 @@ func prepareHost(ctx context.Context, info xl.Info) error {
 		return errors.New("the nbd kernel module scans for partitions: load it with max_part=0")
 	}
 	return nil
+}
+
+//go:embed device-model.sh
+var deviceModelScript string
+
+func (h *Hypervisor) deviceModelPath() string {
+	return filepath.Join(h.opts.HelperDir, "xen-device-model")
+}
+
+func (h *Hypervisor) writeDeviceModel() error {
+	script := strings.ReplaceAll(deviceModelScript, "@QEMU@", install.XenDeviceModel)
+	if text, _ := os.ReadFile(h.deviceModelPath()); string(text) == script {
+		return nil // A shim may be about to run it.
+	}
+	return os.WriteFile(h.deviceModelPath(), []byte(script), 0o700)
 }
 
 // Supports reports whether this host can run domains in the given mode.

@@ -38,7 +38,7 @@ const ProcessPrefix = "xen-"
 const (
 	// startTimeout bounds the creation of a domain. Xen may have to scrub all of its memory first.
 	startTimeout = 5 * time.Minute
-	// killTimeout bounds the wait for a failed domain to be destroyed.
+	// killTimeout bounds the wait for a domain to be destroyed.
 	killTimeout  = time.Minute
 	pollInterval = 50 * time.Millisecond
 )
@@ -55,7 +55,9 @@ type Options struct {
 	Dir func(guestID string) string
 	// SpoolDir holds guest memory while it is being saved.
 	SpoolDir string
-	Log      *slog.Logger
+	// HelperDir is a directory in which the driver can create an executable.
+	HelperDir string
+	Log       *slog.Logger
 }
 
 // Hypervisor implements hypervisor.Hypervisor with Xen. It is safe for concurrent use.
@@ -80,7 +82,7 @@ func New(ctx context.Context, o Options) (_ *Hypervisor, err error) {
 	if h.info, err = xl.ReadInfo(ctx); err != nil {
 		return nil, err
 	}
-	if err := prepareHost(ctx, h.info); err != nil {
+	if err := cmp.Or(prepareHost(ctx, h.info), h.writeDeviceModel()); err != nil {
 		return nil, err
 	}
 	if h.xen, err = hypercall.Open(); err != nil {
@@ -173,8 +175,6 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, begin fun
 		err = begin(g)
 	}
 	if err != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
-		defer cancel()
 		return nil, errors.Join(err, h.kill(ctx, spec.ID))
 	}
 	return h.expose(g), nil
@@ -187,7 +187,10 @@ func (h *Hypervisor) startShim(ctx context.Context, spec hypervisor.Spec) (*gues
 	if err := h.awaitDestroyed(ctx, spec.ID); err != nil {
 		return nil, err
 	}
-	config := shim.Config{Spec: spec, UUID: uuidOf(spec.ID), Scheduler: h.info.Scheduler, StopAndCopy: spec.Model.XenMode == hardware.XenPV && !h.info.Shadow}
+	config := shim.Config{
+		Spec: spec, UUID: uuidOf(spec.ID), Scheduler: h.info.Scheduler, DeviceModel: h.deviceModelPath(),
+		StopAndCopy: spec.Model.XenMode == hardware.XenPV && !h.info.Shadow,
+	}
 	if err := shim.WriteConfig(config); err != nil {
 		return nil, fmt.Errorf("write the domain's configuration: %w", err)
 	}
@@ -212,8 +215,11 @@ func (h *Hypervisor) startShim(ctx context.Context, spec hypervisor.Spec) (*gues
 
 func uuidOf(guestID string) hypercall.UUID { return fence.UUID(ProcessPrefix + guestID) }
 
-// kill kills a guest's shim, and waits until the fence has destroyed the domain.
+// kill kills a guest's shim, and waits until the fence has destroyed the domain. It cannot be
+// canceled, because the domain would stay paused.
 func (h *Hypervisor) kill(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
+	defer cancel()
 	// The disks disappear with the shim. The guest must not see that, and report errors to its clients.
 	if d, err := h.xen.Find(uuidOf(id)); err == nil {
 		_ = h.xen.Pause(d.ID) // The fence pauses the domain too, a moment later.

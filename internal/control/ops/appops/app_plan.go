@@ -84,6 +84,13 @@ func resolveAppImage(st *catalog.State, g *argonv1.App) error {
 	case i.GetSourceFormat() != string(image.App):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: image %s is a disk image for machines: import an app image instead", is, i.GetMeta().GetName())
 	}
+	// An instance that is bound to its server would be removed instead of updated, with no rollback.
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		s := st.Servers.Get(m.GetInstanceOf().GetServerId())
+		if a := record.ServerArchitecture(s); s != nil && !slices.Contains(record.AppArchitectures(i), a) {
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: image %s has no variant for %s, which the instance on server %s needs", is, i.GetMeta().GetName(), record.FormatEnum(a), s.GetMeta().GetName())
+		}
+	}
 	c.ImageId = i.GetMeta().GetId()
 	return nil
 }

@@ -28,7 +28,7 @@ func (s Machines) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitReq
 			return ops.Errorf(ops.ReasonUnsuitable, "%s is a container and does not support cloud-init", ops.Resource{Kind: "machine", Name: name})
 		}
 		m.Spec.CloudInit, err = nextCloudInit(m.GetSpec().GetCloudInit(), req.GetCloudInit())
-		return err
+		return cmp.Or(err, checkPlatform(m, false))
 	})
 	if err != nil {
 		return nil, err

@@ -98,9 +98,6 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := cmp.Or(networkops.JoinNetworks(st, m), networkops.CheckPortsRoutable(st, m)); err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(checkPlatform(m, req.GetFloppy()), checkImages(st, m, req.GetImage()), claimBootImages(st, txn, m)); err != nil {
-		return nil, nil, err
-	}
 	if req.GetStopped() {
 		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
@@ -115,6 +112,9 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 		return nil, nil, err
 	}
 	if err := planShares(st, txn, nil, m); err != nil {
+		return nil, nil, err
+	}
+	if err := cmp.Or(checkPlatform(m, req.GetFloppy() != ""), checkImages(st, m, req.GetImage()), claimBootImages(st, txn, m)); err != nil {
 		return nil, nil, err
 	}
 	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, create an empty disk for installation from a CD

@@ -28,7 +28,7 @@ func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *arg
 		return
 	}
 	known := slices.Concat(catalog.Named(&st.Images, s.GetDirectBoot().GetKernel()).GetArchitectures(), disk.GetArchitectures())
-	if len(known) == 0 {
+	if len(known) == 0 && len(s.GetVolumeIds()) == 0 { // Existing and imported disks may come from anywhere.
 		known = record.ComputeArchitectures(st.Servers.Values()) // In a mixed cluster, x86-64 comes first.
 	}
 	if len(known) > 0 && known[0] != record.X86 {
@@ -38,8 +38,8 @@ func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *arg
 }
 
 // checkPlatform returns an error if the machine's architecture or hypervisor lacks something that
-// the machine needs. The floppy argument is the image that the request inserts, if any.
-func checkPlatform(m *argonv1.Machine, floppy string) error {
+// the machine needs.
+func checkPlatform(m *argonv1.Machine, hasFloppy bool) error {
 	s, name := m.GetSpec(), m.GetMeta().GetName()
 	if err := hardware.CheckPlatform(s); err != nil {
 		return ops.Invalidf("machine %s: %w", name, err)
@@ -49,7 +49,7 @@ func checkPlatform(m *argonv1.Machine, floppy string) error {
 		return ops.Errorf(ops.ReasonRunning, "%s runs on Xen, where machines do not support %s", ops.Resource{Kind: "machine", Name: name}, obstacle).
 			Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 	}
-	if floppy != "" && (onXen || hardware.WantsXen(s.GetModel()) || !hardware.BoardOf(s.GetModel().GetArchitecture()).IsPC()) {
+	if hasFloppy && (onXen || hardware.WantsXen(s.GetModel()) || !hardware.BoardOf(s.GetModel().GetArchitecture()).IsPC()) {
 		return ops.Invalidf("machine %s: only x86-64 machines in QEMU have a floppy drive", name)
 	}
 	return nil

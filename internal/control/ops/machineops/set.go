@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -58,7 +59,7 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err := setDevices(p, st, txn, m, req); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(checkPlatform(m, req.GetInsertFloppy()), planPlatformChange(st, txn, old, m)); err != nil {
+	if err := cmp.Or(checkPlatform(m, req.GetInsertFloppy() != "" || machines.HasFloppy(st, m)), planPlatformChange(st, txn, old, m)); err != nil {
 		return nil, err
 	}
 	if err := planShares(st, txn, old, m); err != nil {
@@ -102,7 +103,7 @@ func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 	if m.GetAssignment().GetMigration() != nil {
 		return ops.Errorf(ops.ReasonBusy, "%s is being migrated: wait for the migration to finish", about)
 	}
-	if free := placement.Free(st, at); cpus > hadCPUs+free.GetCpus() || memory > hadMemory+free.GetMemoryBytes() {
+	if free := placement.FreeFor(st, at, placement.NeedOf(m)); cpus > hadCPUs+free.GetCpus() || memory > hadMemory+free.GetMemoryBytes() {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s has only %d CPUs and %s of memory free: migrate the machine first",
 			about, ops.ServerName(st, at), free.GetCpus(), humanize.IBytes(free.GetMemoryBytes()))
 	}

@@ -39,6 +39,9 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		Level: requiredCPULevel(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
 		NFSServer: needs.NFSServer, NFSClient: needs.NFSClient, CephFSGateway: needs.CephGateway, CephFSClient: needs.CephClient,
 	}
+	if !record.IsContainer(m) {
+		d.Platform = PlatformOf(st, m)
+	}
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
 		d.App, d.On, d.Zone, d.Labels = c.GetAppId(), c.GetServerId(), g.GetSpec().GetZone(), g.GetSpec().GetServerLabels()
@@ -57,6 +60,19 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		}
 	}
 	return d
+}
+
+// PlatformOf returns the hypervisors on which a machine can boot.
+func PlatformOf(st *catalog.State, m *argonv1.Machine) hardware.Platform {
+	if HasFloppy(st, m) {
+		return hardware.Platform{}
+	}
+	return hardware.PlatformOf(m.GetSpec())
+}
+
+// HasFloppy reports whether a floppy disk is inserted, which only QEMU's PC supports.
+func HasFloppy(st *catalog.State, m *argonv1.Machine) bool {
+	return slices.ContainsFunc(m.GetSpec().GetVolumeIds(), func(id string) bool { return st.Volumes.Get(id).GetMedium() == argonv1.Medium_MEDIUM_FLOPPY })
 }
 
 // requiredCPULevel returns the x86-64 microarchitecture level that a server must support if the

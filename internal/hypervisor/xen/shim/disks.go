@@ -17,6 +17,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/xenstore"
@@ -32,6 +33,8 @@ type disks struct {
 }
 
 func openDisks(ctx context.Context, list []hypervisor.Disk, log *slog.Logger) (*disks, error) {
+	ctx, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)
+	defer cancel()
 	owner := os.Getenv(cgroup.DevicesVariable)
 	if owner == "" {
 		return nil, errors.New("the block devices of a Xen domain require cgroups")
@@ -80,6 +83,27 @@ func (all *disks) grow(d hypervisor.Disk) error {
 		return fmt.Errorf("the domain has no disk in slot %d", d.Slot)
 	}
 	return all.bySlot[d.Slot].Grow(d.Bytes)
+}
+
+// check returns an error if a device has been disconnected.
+func (all *disks) check() error {
+	for slot, device := range all.bySlot {
+		if chans.IsClosed(device.Gone()) {
+			return fmt.Errorf("the block device of disk %s was disconnected", xl.DiskName(slot))
+		}
+	}
+	return nil
+}
+
+// quiesce waits until all writes of a paused domain have reached its volumes.
+func (s *shim) quiesce(ctx context.Context) error {
+	// An emulated disk writes through dom0's page cache, which QEMU flushes when it stops.
+	if s.isHVM() {
+		if err := xl.RunStrict(ctx, "qemu-monitor-command", s.id.String(), "stop"); err != nil {
+			return err
+		}
+	}
+	return s.disks.drain(ctx)
 }
 
 // drain waits until no request is in flight.

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ func (s *shim) isHVM() bool { return s.config.Spec.Model.XenMode == hardware.Xen
 // writeDomainConfig writes the configuration for xl, and returns its path.
 func (s *shim) writeDomainConfig() (string, error) {
 	path := filepath.Join(s.config.Spec.Dir, "xl.cfg")
-	return path, os.WriteFile(path, []byte(xl.Config(s.config.Spec, s.config.UUID.String(), s.disks.paths())), 0o600)
+	return path, os.WriteFile(path, []byte(xl.Config(s.config.Spec, s.config.UUID.String(), s.config.DeviceModel, s.disks.paths())), 0o600)
 }
 
 // boot creates the domain and starts it.
@@ -88,7 +89,7 @@ func (s *shim) pause(ctx context.Context) error {
 		return err
 	}
 	s.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest}
-	return s.disks.drain(ctx)
+	return s.quiesce(ctx)
 }
 
 // resume lets the domain run, as far as the shim is concerned. The fence may still hold a pause.
@@ -97,7 +98,7 @@ func (s *shim) resume() (err error) {
 	switch {
 	case !s.paused:
 	case s.isHVM(): // xl also starts the device model.
-		err = xl.Run(s.life, "unpause", s.id.String())
+		err = xl.RunStrict(s.life, "unpause", s.id.String())
 	default:
 		err = s.xen.Unpause(s.id)
 	}
@@ -118,7 +119,7 @@ func (s *shim) checkDomain() error {
 	case err != nil:
 		return err
 	case d.State == hypercall.Alive:
-		return s.checkBootLoader()
+		return cmp.Or(s.disks.check(), s.checkBootLoader())
 	case d.State == hypercall.PoweredOff:
 		s.status = hypervisor.Status{State: hypervisor.ShutDown}
 		return nil

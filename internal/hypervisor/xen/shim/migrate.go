@@ -52,7 +52,7 @@ func (s *shim) send(ctx context.Context, socket *os.File) error {
 		copyMemory = s.stopAndCopy
 	}
 	if err = copyMemory(ctx, target); err == nil {
-		err = s.disks.drain(ctx)
+		err = s.quiesce(ctx)
 	}
 	if err != nil {
 		_ = target.Close()

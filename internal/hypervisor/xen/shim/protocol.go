@@ -72,6 +72,8 @@ type Config struct {
 	UUID hypercall.UUID
 	// Scheduler is the name of Xen's CPU scheduler.
 	Scheduler string
+	// DeviceModel is the executable that emulates the PC of an HVM domain.
+	DeviceModel string
 	// StopAndCopy is true if the guest must be suspended for the whole of a migration.
 	StopAndCopy bool
 }

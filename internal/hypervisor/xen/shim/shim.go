@@ -212,6 +212,9 @@ func (s *shim) executeOnDomain(ctx context.Context, req Request) error {
 	case PowerDown:
 		return xl.Run(ctx, "shutdown", "-F", s.id.String()) // -F falls back to the ACPI power button.
 	case Reset:
+		if s.paused {
+			return errors.New("a domain cannot be reset while it is being saved or migrated")
+		}
 		return s.exitOn(s.reboot())
 	case SetLimits:
 		return s.setLimits(ctx, req.Limits)

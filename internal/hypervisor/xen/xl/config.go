@@ -41,8 +41,8 @@ const (
 )
 
 // Config returns the configuration of a domain. devices maps the slot of each disk to the path of its
-// block device.
-func Config(s hypervisor.Spec, uuid string, devices map[int]string) string {
+// block device. deviceModel is the executable that emulates the PC of an HVM domain.
+func Config(s hypervisor.Spec, uuid, deviceModel string, devices map[int]string) string {
 	var c config
 	c.set("name", quote(s.Name+"."+s.ID))
 	c.set("uuid", quote(uuid))
@@ -72,6 +72,7 @@ func Config(s hypervisor.Spec, uuid string, devices map[int]string) string {
 	c.setList("disk", disks...)
 	c.setList("vif", nics...)
 	if s.Model.XenMode == hardware.XenHVM {
+		c.setString("device_model_override", deviceModel)
 		c.addDeviceModel(s)
 	}
 	return c.String()
@@ -84,7 +85,9 @@ func (c *config) addDeviceModel(s hypervisor.Spec) {
 		order = "dc"
 	}
 	c.setString("boot", order)
+	c.setString("device_model_version", "qemu-xen")
 	c.set("dm_restrict", 1)
+	c.set("vkb_device", 0) // A restricted QEMU 10 fails to create the PV keyboard.
 	c.set("acpi_s3", 0)
 	c.set("acpi_s4", 0)
 	c.setString("serial", "pty")

@@ -25,6 +25,7 @@ type Process struct {
 	process *os.Process
 	err     error
 	stdout  bytes.Buffer
+	stderr  limitedBuffer
 }
 
 // StreamFD is the descriptor on which a command inherits its stream.
@@ -34,9 +35,8 @@ const StreamFD = "3"
 // caller must wait for the process.
 func Start(ctx context.Context, stream *os.File, args ...string) (*Process, error) {
 	p := &Process{Done: make(chan struct{})}
-	var stderr limitedBuffer
 	cmd := exec.CommandContext(ctx, "xl", args...)
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = &p.stdout, &stderr, []*os.File{stream}
+	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = &p.stdout, &p.stderr, []*os.File{stream}
 	cmd.WaitDelay = time.Second // A child of xl may keep the pipes open.
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("xl %s: %w", args[0], err)
@@ -45,7 +45,7 @@ func Start(ctx context.Context, stream *os.File, args ...string) (*Process, erro
 	go func() {
 		defer close(p.Done)
 		if err := cmd.Wait(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-			p.err = fmt.Errorf("xl %s: %s", args[0], cmp.Or(firstError(string(stderr)), cmp.Or(ctx.Err(), err).Error()))
+			p.err = fmt.Errorf("xl %s: %s", args[0], cmp.Or(firstError(string(p.stderr)), cmp.Or(ctx.Err(), err).Error()))
 		}
 	}()
 	return p, nil
@@ -67,6 +67,18 @@ func Run(ctx context.Context, args ...string) error {
 		return err
 	}
 	return p.Wait()
+}
+
+// RunStrict is like Run for a command that exits with 0 even after libxl has reported an error.
+func RunStrict(ctx context.Context, args ...string) error {
+	p, err := Start(ctx, nil, args...)
+	if err == nil {
+		err = p.Wait()
+	}
+	if err == nil && errorLine.Match(p.stderr) {
+		return fmt.Errorf("xl %s: %s", args[0], firstError(string(p.stderr)))
+	}
+	return err
 }
 
 // limitedBuffer keeps the start of a command's output. A hostile stream can make xl print without end.

@@ -69,7 +69,7 @@ func TestConfig(t *testing.T) {
 		if mode == hardware.XenPVH {
 			s.Kernel = hypervisor.Kernel{Path: "/kernel", Initrd: "/initrd", CommandLine: "a\\\"\nbootloader=\"/bin/sh"}
 		}
-		name, got := record.FormatEnum(mode)+".cfg", Config(s, "UUID", map[int]string{0: "/dev/nbd0", 2: "/dev/nbd7"})
+		name, got := record.FormatEnum(mode)+".cfg", Config(s, "UUID", "/qemu", map[int]string{0: "/dev/nbd0", 2: "/dev/nbd7"})
 		if *update {
 			_ = os.WriteFile(filepath.Join("testdata", name), []byte(got), 0o644)
 		}
