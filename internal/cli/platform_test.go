@@ -27,7 +27,7 @@ func TestPlatformErrors(t *testing.T) {
 		create + "--cmdline quiet":                  "requires --kernel",
 		create + "--kernel initrd":                  "--format kernel",
 		"machine create new --image kernel":         "not a disk image",
-		"machine set direct --arch s390x":           "cannot be changed",
+		"machine set direct --arch arm64":           "cannot be changed",
 		"image rm initrd":                           "in use by machine direct",
 	} {
 		if r := runArgon(a.dir, "", strings.Fields(command)...); r.code == 0 || !strings.Contains(r.err, want) {

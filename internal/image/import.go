@@ -118,6 +118,8 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	}
 	if g.Format == Raw && iso9660.matches(head) {
 		staged.Format = ISO
+	} else if a := g.Model.GetArchitecture(); a != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
+		staged.Architectures = []argonv1.Architecture{a}
 	} else {
 		staged.Architectures = diskArchitecture(head)
 	}

@@ -93,7 +93,7 @@ func detectFormat(head []byte, want Format) (Format, error) {
 	case want == Raw || isDisk(head):
 		return Raw, nil
 	}
-	return "", notImagef("the file is neither qcow2, vmdk, vdi, vhdx or ova, nor a raw disk with a partition table or file system: if it is a raw disk, set the format to raw")
+	return "", notImagef("the file is neither qcow2, vmdk, vdi, vhdx or ova, nor a raw disk with a partition table or file system: if it is a raw disk, set the format to raw; for direct kernel boot, set it to kernel or initrd")
 }
 
 func orUnknown(s string) string {

@@ -128,26 +128,53 @@ func awaitBoot(c *harness.Cluster, w *harness.Watcher, boot int) {
 // TestXenCluster moves a PV guest between two Xen servers in every way that Argon has.
 func TestXenCluster(t *testing.T) {
 	x := newXenCluster(t, "xen1", "xen2")
-	x.argon("machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "160MiB",
-		"--replicas", "3", "--publish", "8080:80", "--publish", "7007:7")
-	w := x.Watch(8080, x.S(1))
-	awaitBoot(x.Cluster, w, 1)
-	x.migrate(w)
+	w := x.createGuest("pv")
+	x.migrate(w, 5)
 	x.failOver(x.restoreCheckpoint(w))
 }
 
-func (x *xenCluster) migrate(w *harness.Watcher) {
+// TestXenPreCopy migrates a PVH guest, which keeps running while its memory is copied.
+func TestXenPreCopy(t *testing.T) {
+	x := newXenCluster(t, "xen1", "xen2")
+	x.migrate(x.createGuest("pvh"), 1)
+}
+
+// xenFloatingIP is on the cluster's main network, which is where br0 leads on an emulated host.
+const xenFloatingIP = "10.90.0.50"
+
+func (x *xenCluster) createGuest(mode string) *harness.Watcher {
+	x.argon("machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", mode, "--memory", "160MiB",
+		"--replicas", "3", "--publish", "8080:80")
+	x.argon("network", "create", "office", "--bridge", "br0")
+	x.argon("floating-ip", "create", "site", "--network", "office", "--ip", xenFloatingIP, "--to", "web")
+	w := x.Watch(8080, x.S(1))
+	awaitBoot(x.Cluster, w, 1)
+	return w
+}
+
+// migrate moves the guest back and forth while a client holds a TCP connection to its floating IP.
+func (x *xenCluster) migrate(w *harness.Watcher, times int) {
 	x.refuses("cannot cross hypervisors", "machine", "migrate", "web", "--to", "s1")
 	x.Console(x.S(1), "web").StartEchoServer()
-	echo := x.StartEchoSession(net.JoinHostPort(x.S(1).Address, "7007"))
-	defer echo.Close()
-	for i := range 5 {
+	var conn net.Conn
+	x.Eventually("the floating IP reaches the guest", func() bool {
+		conn, _ = x.DialContext(x.T.Context(), "tcp", net.JoinHostPort(xenFloatingIP, "7"))
+		return conn != nil
+	})
+	defer conn.Close()
+	for i := range times {
 		_, to := x.home()
-		echo.LongestGap()
+		w.LongestPause()
 		m := x.MigrateTo(x.S(1), "web", to.Name)
 		awaitBoot(x.Cluster, w, 1)
-		echo.WaitForProgress()
-		x.T.Logf("migration %d took %v; suspended for %v; the connection stalled for %v", i+1, m.Took, m.QEMU, echo.LongestGap())
+		// A harness.EchoSession would send more than a nested guest can handle.
+		must(x.T, conn.SetDeadline(time.Now().Add(harness.Timeout)))
+		fmt.Fprintln(conn, i)
+		var echoed int
+		if _, err := fmt.Fscanln(conn, &echoed); err != nil || echoed != i {
+			x.T.Fatalf("the connection returned %d, want %d: %v", echoed, i, err)
+		}
+		x.T.Logf("migration %d took %v; suspended for %v; no new record for %v", i+1, m.Took, m.QEMU, w.LongestPause())
 	}
 }
 

@@ -94,7 +94,9 @@ func (s System) Boot(t testing.TB, files map[string]string) *EmulatedHost {
 
 const serverScript = `tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
 hostname %[1]s
-ifconfig eth0 %[2]s netmask 255.255.255.0 up
+ip link add br0 address $(cat /sys/class/net/eth0/address) type bridge
+ip link set eth0 master br0 up
+ifconfig br0 %[2]s netmask 255.255.255.0 up
 mkdir -p /data/argon /var/lib/argon
 mount --bind /data/argon /var/lib/argon
 argon server --address %[2]s >/dev/null 2>&1 &

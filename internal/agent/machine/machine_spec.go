@@ -52,6 +52,10 @@ func (l *launcher) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machi
 
 // spec builds the hypervisor spec of the machine's guest.
 func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hypervisor.Spec, error) {
+	// For a migration or a restore, the acceleration comes from another server, which may be hostile.
+	if !hardware.PlatformOf(m.GetSpec()).Allows(accelerationOf(g.acceleration)) {
+		return hypervisor.Spec{}, fmt.Errorf("the machine's settings do not allow the acceleration %s", g.acceleration)
+	}
 	dir, err := l.dirs.Make(g.id)
 	if err != nil {
 		return hypervisor.Spec{}, fmt.Errorf("create guest directory: %w", err)

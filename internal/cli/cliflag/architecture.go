@@ -19,7 +19,7 @@ func Architectures() []string { return Enum[argonv1.Architecture]{}.Known() }
 func (a *Architecture) Set(name string) error {
 	parsed, ok := record.ParseArchitecture(name)
 	if !ok || name == "" {
-		return fmt.Errorf("want %s", english.WordSeries(Architectures(), "or"))
+		return fmt.Errorf("%q is unknown (want %s)", name, english.WordSeries(Architectures(), "or"))
 	}
 	*a = Architecture(parsed)
 	return nil

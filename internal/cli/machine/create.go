@@ -151,7 +151,7 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 		return nil, command.Usagef(cmd, "%v", err)
 	}
 	switch {
-	case req.GetImage() == "" && len(c.volumes) == 0 && req.GetCd()+req.GetFloppy() == "" && !hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
+	case req.GetImage() == "" && len(c.volumes) == 0 && req.GetCd()+req.GetFloppy()+req.GetSpec().GetDirectBoot().GetKernel() == "" && !hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
 		return nil, command.Usagef(cmd, "nothing to boot from: specify --image, --volume or --cdrom")
 	case c.spec.cpus == 0 || c.spec.memory.Bytes == 0:
 		return nil, command.Usagef(cmd, "--cpus and --memory must be greater than zero")

@@ -154,6 +154,9 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "acceleration", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration()))
 	}},
+	{Name: "architecture", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(record.FormatEnum(cmp.Or(v.GetMachine().GetSpec().GetModel().GetArchitecture(), record.X86)))
+	}},
 	{Name: "hypervisor", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatHypervisor(v.GetMachine().GetSpec()))
 	}},

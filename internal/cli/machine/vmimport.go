@@ -41,6 +41,12 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 	s, had := req.GetSpec(), m.Spec
 	s.Cpus, s.MemoryBytes = cmp.Or(s.GetCpus(), had.GetCpus()), cmp.Or(s.GetMemoryBytes(), had.GetMemoryBytes())
 	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Merge(had.GetModel(), s.GetModel())
+	if boot := s.GetDirectBoot(); boot != nil {
+		boot.CommandLine = cmp.Or(boot.GetCommandLine(), had.GetDirectBoot().GetCommandLine())
+	}
+	if n := len(had.GetNetworks()); n > 1 && len(s.GetNetworks()) == 0 && hardware.WantsXen(s.GetModel()) {
+		return nil, fmt.Errorf("machine import: the machine has %d NICs, and on Xen each needs its own network: give --network %[1]d times", n)
+	}
 	var nics []p2v.NIC
 	for _, n := range had.GetNetworks() {
 		nics = append(nics, p2v.NIC{MAC: n.GetMac()})

@@ -104,7 +104,7 @@ func (n *installFlags) checkHypervisors(cmd *cobra.Command) error {
 	for _, name := range append(n.emulators, runtime.GOARCH) {
 		var a cliflag.Architecture
 		if err := a.Set(name); err != nil {
-			return command.Usagef(cmd, "invalid --emulator %q (%v)", name, err)
+			return command.Usagef(cmd, "--emulator %v", err)
 		}
 		board := hardware.BoardOf(argonv1.Architecture(a))
 		for i, pkg := range board.Packages {

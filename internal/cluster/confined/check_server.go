@@ -31,6 +31,10 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 	if was.GetMeta().GetId() != c.caller {
 		return denied("change another server")
 	}
+	// The servers' architectures determine the defaults for new machines and images.
+	if was.GetArchitecture() != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED && is.GetArchitecture() != was.GetArchitecture() {
+		return denied("change its architecture")
+	}
 	copyFacts(is, next)
 	if mayChangeDrain(was.GetDrain(), is.GetDrain()) {
 		next.Drain = is.GetDrain()

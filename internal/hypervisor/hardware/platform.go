@@ -52,7 +52,7 @@ func XenObstacle(s *argonv1.MachineSpec) string {
 	case m.GetBoot() == argonv1.BootFrom_BOOT_FROM_CD && XenMode(m) != XenHVM:
 		return "booting from a CD, except in mode hvm"
 	case slices.ContainsFunc(s.GetNetworks(), userMode):
-		return "NICs with user-mode networking"
+		return "NICs with user-mode networking: give one --network for each NIC"
 	}
 	return ""
 }
@@ -93,6 +93,14 @@ func RunningPlatform(m *argonv1.Model, a argonv1.Acceleration) Platform {
 		return Platform{XenMode: XenMode(m), PrefersXen: true, OnlyXen: true}
 	}
 	return Platform{Architecture: m.GetArchitecture()}
+}
+
+// Allows reports whether the machine may run on the hypervisor that has the given acceleration.
+func (p Platform) Allows(a argonv1.Acceleration) bool {
+	if a == argonv1.Acceleration_ACCELERATION_XEN {
+		return p.XenMode != argonv1.XenMode_XEN_MODE_UNSPECIFIED
+	}
+	return !p.OnlyXen
 }
 
 // UsesXen reports whether the server would run the machine as a Xen domain. It does so whenever it

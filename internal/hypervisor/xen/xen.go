@@ -20,6 +20,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 	"github.com/argon-cluster/argon/internal/host/proc"
@@ -197,6 +198,7 @@ func (h *Hypervisor) startShim(ctx context.Context, spec hypervisor.Spec) (*gues
 	pid, err := h.opts.Runner.Start(ctx, proc.Process{
 		ID: spec.ID, Path: h.opts.Shim[0], Args: slices.Concat(h.opts.Shim[1:], []string{spec.Dir}),
 		Dir: spec.Dir, LogPath: filepath.Join(spec.Dir, "shim.log"), Namespaces: []proc.Namespace{"net"},
+		Limits: cgroup.Limits{MemoryBytes: shimMemory(spec)},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start the domain's shim: %w", err)
@@ -212,6 +214,10 @@ func (h *Hypervisor) startShim(ctx context.Context, spec hypervisor.Spec) (*gues
 		}
 	}
 }
+
+// shimMemory returns the memory limit of a shim and its children, in bytes. xl decompresses an
+// untrusted kernel, which must not exhaust dom0. A migration needs tables for all of the guest's pages.
+func shimMemory(spec hypervisor.Spec) uint64 { return 512<<20 + uint64(spec.MemoryBytes)/128 }
 
 func uuidOf(guestID string) hypercall.UUID { return fence.UUID(ProcessPrefix + guestID) }
 

@@ -81,7 +81,7 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 	}
 	instance := cmp.Or(index.Config.Container, index.Config.Instance, &incusInstance{})
 	m.applyIncus(instance)
-	return onlyX86(instance.Architecture)
+	return m.applyArchitecture(instance.Architecture)
 }
 
 // unmarshalWithoutAliases decodes YAML that has no aliases. Incus writes none, and each alias would

@@ -86,9 +86,6 @@ func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 		return nil, fmt.Errorf("parse domain XML: %w", err)
 	}
 	os, devices, cpus := domain.first("os"), domain.first("devices"), domain.first("vcpu")
-	if err := onlyX86(os.first("type").attr("arch")); err != nil {
-		return nil, err
-	}
 	h := sourceConfig{
 		cpus: number(cmp.Or(cpus.attr("current"), cpus.Text)), memoryBytes: scaled(domain.first("memory")),
 		uefi: os.attr("firmware") == "efi" || os.first("loader").attr("type") == "pflash",
@@ -107,8 +104,11 @@ func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 	if len(devices.all("hostdev"))+len(devices.all("filesystem")) > 0 {
 		m.note("host devices and shared folders are not imported")
 	}
+	if domain.attr("type") == "xen" {
+		return disks, m.applyXen(h, cmp.Or(map[string]string{"hvm": "hvm", "xenpvh": "pvh"}[os.first("type").Text], "pv"))
+	}
 	m.applyConfig(h)
-	return disks, nil
+	return disks, m.applyArchitecture(os.first("type").attr("arch"))
 }
 
 func (m *Machine) disksOf(devices element) (disks []element) {

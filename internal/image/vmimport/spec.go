@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
@@ -52,9 +53,16 @@ func number(text string) uint64 {
 	return n
 }
 
-func onlyX86(arch string) error {
-	if arch != "" && arch != "x86_64" && arch != "i686" {
-		return fmt.Errorf("unsupported CPU architecture %.30q (want x86)", arch)
+// applyArchitecture replaces the hardware in m.Spec if the source machine is not a PC.
+func (m *Machine) applyArchitecture(name string) error {
+	a, ok := record.ParseArchitecture(name)
+	switch {
+	case name == "" || name == "i686" || a == record.X86:
+	case !ok:
+		return fmt.Errorf("unsupported CPU architecture %.30q", name)
+	default:
+		m.Spec.Model, m.Spec.Firmware = &argonv1.Model{Architecture: a}, argonv1.Firmware_FIRMWARE_UNSPECIFIED
+		m.note("the machine gets the fixed hardware of %s machines instead", record.FormatEnum(a))
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
@@ -38,7 +39,7 @@ func TestXL(t *testing.T) {
 	if must(t, err); !slices.Equal(disks, []string{"root#1", "swap"}) {
 		t.Errorf("disks = %q", disks)
 	}
-	for _, want := range []string{"2 512 ", "00:16:3e:00:00:01 ]", `"/boot/vmlinuz-6.1" is not`, `"pci" is not`, `"/a.iso" is not`, `"xvda2" becomes xvda:`, `"xvda1" becomes xvdb:`} {
+	for _, want := range []string{"2 512 ", "00:16:3e:00:00:01 ]", `"/boot/vmlinuz-6.1" is not`, `"pci" is not`, `"root=/dev/xvda2 ro" applies`, `"/a.iso" is not`, `"xvda2" becomes xvda:`, `"xvda1" becomes xvdb:`} {
 		if !strings.Contains(summary, want) {
 			t.Errorf("%q is missing from %s", want, summary)
 		}
@@ -151,4 +152,16 @@ func FuzzXenDefinitions(f *testing.F) {
 			must(t, cmp.Or(err, hardware.Check(res.GetSpec().GetModel())))
 		}
 	})
+}
+
+func TestLibvirtPlatforms(t *testing.T) {
+	for xml, want := range map[string]hardware.Platform{
+		"<domain type='xen'><os><type>linux</type></os></domain>":              {XenMode: hardware.XenPV, PrefersXen: true, OnlyXen: true},
+		"<domain type='kvm'><os><type arch='aarch64'>hvm</type></os></domain>": {Architecture: record.ARM64},
+	} {
+		m := newMachine()
+		if _, err := m.readDomain(strings.NewReader(xml)); err != nil || hardware.PlatformOf(m.Spec) != want {
+			t.Errorf("%s: %+v, %v", xml, hardware.PlatformOf(m.Spec), err)
+		}
+	}
 }

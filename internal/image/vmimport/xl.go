@@ -147,6 +147,11 @@ func (m *Machine) readXL(text string) ([]*definedDisk, error) {
 	if kernel := c.get("kernel"); kernel != "" && !strings.Contains(kernel, "grub") && !strings.Contains(kernel, "hvmloader") {
 		m.note("the kernel %.100q is not imported: unless the disk has its own kernel and grub.cfg, use --kernel, --initrd and --cmdline", kernel)
 	}
+	line := c.get("extra")
+	if root := c.get("root"); root != "" {
+		line = "root=" + root + " " + line
+	}
+	m.keepCommandLine(cmp.Or(c.get("cmdline"), line))
 	if c.get("bootloader") != "" {
 		m.note(pygrubNote)
 	}
@@ -156,6 +161,14 @@ func (m *Machine) readXL(text string) ([]*definedDisk, error) {
 		}
 	}
 	return m.xlDisks(c), nil
+}
+
+// keepCommandLine records the kernel options that a guest got from dom0.
+func (m *Machine) keepCommandLine(line string) {
+	if line = strings.TrimSpace(line); line != "" {
+		m.Spec.DirectBoot = &argonv1.DirectBoot{CommandLine: line}
+		m.note("the kernel command line %.300q applies only with --kernel: otherwise add it to the guest's grub.cfg", line)
+	}
 }
 
 const pygrubNote = "PV GRUB replaces pygrub: the disk needs /boot/grub/grub.cfg, because menu.lst is not read"
@@ -205,7 +218,7 @@ func (m *Machine) applyXen(h sourceConfig, domainType string) error {
 	m.Spec.Model = &argonv1.Model{Hypervisor: argonv1.Hypervisor_HYPERVISOR_XEN, XenMode: mode, Clock: m.Spec.GetModel().GetClock()}
 	if mode == hardware.XenHVM {
 		m.Spec.Model.Hypervisor = argonv1.Hypervisor_HYPERVISOR_UNSPECIFIED
-		m.note("without a Xen server, the machine runs in QEMU: if the guest has no virtio drivers, use --hypervisor xen or --hardware legacy")
+		m.note("the machine can run on Xen or in QEMU: if the guest has no virtio drivers, use --hypervisor xen or --hardware legacy")
 	}
 	return nil
 }

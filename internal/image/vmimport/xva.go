@@ -200,8 +200,12 @@ func (m *Machine) applyXVA(vm xmlrpcValue, objects xvaObjects) error {
 	case kind == "pvh":
 		return m.applyXen(h, kind)
 	}
-	m.note(pygrubNote)
-	return m.applyXen(h, "pv")
+	if m.note(pygrubNote); vm.get("domarch") == "x32" {
+		m.note("the guest has a 32-bit PV kernel, which Xen no longer runs: install a 64-bit kernel")
+	}
+	err := m.applyXen(h, "pv")
+	m.keepCommandLine(vm.get("PV_args"))
+	return err
 }
 
 func (m *Machine) xvaDisks(vm xmlrpcValue, objects xvaObjects) (disks []*definedDisk, err error) {

@@ -28,7 +28,7 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 		return err
 	}
 	volumes := req.GetSpec().GetVolumeIds()
-	installs := req.GetCd() != "" || req.GetFloppy() != "" || hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0)
+	installs := req.GetCd() != "" || req.GetFloppy() != "" || req.GetSpec().GetDirectBoot() != nil || hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0)
 	own := req.GetImage() != "" || installs && len(volumes) == 0
 	disks, places := len(volumes), hardware.MaxDisks(req.GetSpec().GetModel())
 	if own {

@@ -129,6 +129,9 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 	if err := cmp.Or(setDrive(p, st, txn, m, cd, req.GetCd(), false), setDrive(p, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
 		return nil, nil, err
 	}
+	if installs := disk != nil && req.GetImage() == "" && req.GetCd() != ""; installs && architectureOf(m) != record.X86 && m.GetSpec().GetDirectBoot() == nil {
+		m.Run.BootOnce = argonv1.BootFrom_BOOT_FROM_CD // Not every firmware tries the CD after an empty disk.
+	}
 	m.Spec.OnFailure = cmp.Or(m.GetSpec().GetOnFailure(), defaultFailoverPolicy(st, m, req))
 	if m.Run.StartOn, err = targetServer(st, req.GetOn()); err != nil {
 		return nil, nil, err

@@ -59,7 +59,7 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err := setDevices(p, st, txn, m, req); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(checkPlatform(m, req.GetInsertFloppy() != "" || machines.HasFloppy(st, m)), planPlatformChange(st, txn, old, m)); err != nil {
+	if err := cmp.Or(planPlatformChange(st, txn, old, m), checkPlatform(m, req.GetInsertFloppy() != "" || machines.HasFloppy(st, m))); err != nil {
 		return nil, err
 	}
 	if err := planShares(st, txn, old, m); err != nil {

@@ -27,6 +27,8 @@ const (
 	bootLoaderTimeout = 15 * time.Second
 	// bootLoaderTail is the amount of recent output, in bytes, that is searched for a failure.
 	bootLoaderTail = 8 << 10
+	// maxLogBytes limits the console log while no daemon is there to shorten it.
+	maxLogBytes = 4 << 20
 )
 
 // bootLoaderFailure matches the output with which GRUB waits forever for a user.
@@ -80,6 +82,9 @@ func (s *shim) connectConsole() error {
 // Write passes on the guest's output. It never fails.
 func (c *console) Write(output []byte) (int, error) {
 	_, _ = c.log.Write(output)
+	if size, _ := c.log.Seek(0, io.SeekCurrent); size > maxLogBytes {
+		_ = c.log.Truncate(0)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.watching {

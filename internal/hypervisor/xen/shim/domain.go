@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -17,6 +18,10 @@ import (
 )
 
 // This file creates, pauses and monitors the domain.
+
+// minUptime is the shortest time between reboots. Each reboot is expensive for dom0, so a faster loop
+// counts as a crash, after which the agent backs off.
+const minUptime = 5 * time.Second
 
 func (s *shim) isHVM() bool { return s.config.Spec.Model.XenMode == hardware.XenHVM }
 
@@ -36,7 +41,7 @@ func (s *shim) boot() error {
 	if err := xl.Run(s.life, "create", "-p", "-e", config); err != nil {
 		return err
 	}
-	s.config.Spec.Model.BootOnce = ""
+	s.config.Spec.Model.BootOnce, s.bootedAt = "", time.Now()
 	s.console.watchBootLoader(!s.isHVM() && s.config.Spec.Kernel.Path == "")
 	if err := s.connect(); err != nil {
 		return err
@@ -126,6 +131,9 @@ func (s *shim) checkDomain() error {
 	case s.paused: // The guest may already belong to another server, so it must not be restarted.
 		return nil
 	case d.State == hypercall.Rebooted || d.State == hypercall.SoftReset:
+		if time.Since(s.bootedAt) < minUptime {
+			return errors.New("the guest rebooted immediately after its start")
+		}
 		return s.reboot()
 	}
 	return errors.New("the Xen domain crashed; see its console log")

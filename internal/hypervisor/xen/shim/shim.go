@@ -56,6 +56,7 @@ type shim struct {
 	status   hypervisor.Status
 	outgoing *outgoing // nil unless the domain is being saved or sent
 	downtime time.Duration
+	bootedAt time.Time
 }
 
 // Main runs a shim in a guest's directory, until the domain fails or ctx is done. The process must
