@@ -59,11 +59,8 @@ func newXenCluster(t *testing.T, names ...string) *xenCluster {
 		x.hosts[name].Join(c, "--roles", "compute,store") // etcd would use all of a nested dom0's CPU.
 		x.awaitServer(name)
 	}
-	debugHook(x) // TEMP
 	return x
 }
-
-var debugHook = func(*xenCluster) {} // TEMP
 
 func (x *xenCluster) argon(args ...string) string {
 	x.T.Helper()
@@ -136,7 +133,16 @@ func TestXenCluster(t *testing.T) {
 // TestXenPreCopy migrates a PVH guest, which keeps running while its memory is copied.
 func TestXenPreCopy(t *testing.T) {
 	x := newXenCluster(t, "xen1", "xen2")
-	x.migrate(x.createGuest("pvh"), 1)
+	w := x.createGuest("pvh")
+	x.migrate(w, 1)
+
+	// A drain migrates the guest too.
+	home, other := x.home()
+	x.argon("server", "drain", home.Name, "--yes")
+	awaitBoot(x.Cluster, w, 1)
+	if now, _ := x.home(); now != other {
+		t.Errorf("the machine runs on %s after the drain, want %s", now.Name, other.Name)
+	}
 }
 
 // xenFloatingIP is on the cluster's main network, which is where br0 leads on an emulated host.

@@ -410,3 +410,33 @@ func TestKillRacesWithStart(t *testing.T) {
 		t.Errorf("still running: %v", list)
 	}
 }
+
+// OnFence reports a guest before its process starts, so that its Xen domain always has a deadline.
+func TestOnFence(t *testing.T) {
+	none, err := cgroup.Open(cgroup.Options{Mounts: "nothing"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	th := proc.NewThread()
+	defer th.Close()
+	now := func() time.Duration { return time.Second }
+	g := newGuests(now, fakeAlarm{}, proc.Options{Thread: th, Tree: none, OnExit: func(proc.Exit) {}, Log: slog.New(slog.DiscardHandler)})
+	defer g.Close()
+	var reported map[string]time.Duration
+	g.onFence = func(until map[string]time.Duration) { reported = until }
+	check := func(step string, err error, want time.Duration) {
+		t.Helper()
+		if err != nil || reported["a"] != want {
+			t.Errorf("after %s: got the deadline %v, want %v; %v", step, reported["a"], want, err)
+		}
+	}
+	check("the first lease", g.extend(time.Minute), 0)
+	start, err := g.Reserve("a")
+	check("the reservation", err, time.Minute)
+	check("a renewal", g.extend(time.Hour), time.Hour)
+	check("a shorter lease", g.lower(time.Minute), time.Minute)
+	if _, err := start(proc.Process{ID: "a", Path: "/nonexistent"}); err == nil {
+		t.Fatal("a missing executable was started")
+	}
+	check("a failed start", nil, 0)
+}

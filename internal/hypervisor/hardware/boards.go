@@ -46,7 +46,7 @@ type Board struct {
 	MaxMemory, MemoryStep uint64
 	// Migratable is true if QEMU can save and restore the board's state.
 	Migratable bool
-	// Hotplug is true if a guest's kernel detects new disks and NICs by itself.
+	// Hotplug is true if a guest's kernel detects new disks and NICs automatically.
 	Hotplug bool
 }
 
@@ -92,7 +92,8 @@ var boards = []Board{
 		Architecture: argonv1.Architecture_ARCHITECTURE_RISCV64, Capability: argonv1.Capability_CAPABILITY_QEMU_RISCV64,
 		Emulator: "qemu-system-riscv64", Packages: []string{"qemu-system-riscv64", "u-boot-qemu"},
 		Machine: "virt", Firmware: "U-Boot", FirmwareFile: "/usr/lib/u-boot/qemu-riscv64_smode/uboot.elf",
-		Transport: PCIExpress, Console: "ttyS0", MaxCPUs: 8, Migratable: true,
+		Transport: PCIExpress, Console: "ttyS0", MaxCPUs: 8,
+		// The board is not migratable, because Debian's QEMU loses pending timers (fixed by QEMU commit 09f89ccc9763).
 	},
 	{
 		Architecture: argonv1.Architecture_ARCHITECTURE_SPARC64, Capability: argonv1.Capability_CAPABILITY_QEMU_SPARC64,

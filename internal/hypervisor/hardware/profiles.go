@@ -1,8 +1,8 @@
 // Package hardware defines named virtual hardware profiles for common guest operating systems.
 //
 // It contains the tables of profiles and architectures, and pure functions that resolve and validate
-// a machine's hardware model and choose its hypervisor.
-// Creating the devices is the job of the drivers under internal/hypervisor.
+// a machine's hardware model and choose its hypervisor. Creating the devices is the job of the drivers
+// under internal/hypervisor.
 package hardware
 
 import (

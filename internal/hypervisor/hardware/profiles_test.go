@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -24,6 +25,7 @@ func TestProfiles(t *testing.T) {
 		if err := Check(m); err != nil {
 			t.Errorf("%s: %v", p.Name, err)
 		}
+		m.Architecture, m.Hypervisor, m.XenMode = record.X86, argonv1.Hypervisor_HYPERVISOR_QEMU, XenHVM // Profiles do not set these.
 		whole := Resolve(m).ProtoReflect()
 		for i := range whole.Descriptor().Fields().Len() {
 			if f := whole.Descriptor().Fields().Get(i); !whole.Has(f) {
@@ -38,7 +40,7 @@ func TestResolve(t *testing.T) {
 	if got := Resolve(m); got.GetNic() != pcnet || got.GetDiskBus() != ide || got.GetChipset() != pc {
 		t.Errorf("explicit or profile settings were not applied: %v", got)
 	}
-	if got := Guest(nil, nil); got != (hypervisor.Model{}) || Disk(nil, 0) != hypervisor.VirtIO || NIC(nil) != hypervisor.VirtIONIC {
+	if got := Guest(nil, nil); got != (hypervisor.Model{XenMode: XenHVM}) || Disk(nil, 0) != hypervisor.VirtIO || NIC(nil) != hypervisor.VirtIONIC {
 		t.Errorf("a machine without a model got %+v, want the defaults", got)
 	}
 	for _, tt := range []struct {

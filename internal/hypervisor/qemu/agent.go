@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qga"
 )
@@ -185,7 +186,11 @@ const clockSlack = 2 * time.Second
 // guest's time to check whether the system clock is correct. Timer ticks that the guest missed are
 // not reinjected.
 func (g *guest) SetClock(ctx context.Context) error {
-	if err := g.monitor.execute(ctx, "rtc-reset-reinjection", nil); err != nil {
+	b, err := g.monitor.board(ctx)
+	if err == nil && b.Architecture == record.X86 { // Only a PC reinjects ticks.
+		err = g.monitor.execute(ctx, "rtc-reset-reinjection", nil)
+	}
+	if err != nil {
 		return err
 	}
 	return g.agent.session(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {

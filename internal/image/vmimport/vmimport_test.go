@@ -93,7 +93,7 @@ func TestLibvirt(t *testing.T) {
 	}
 	expectError(t, `needs "/etc/passwd"`, dumped, "root")
 	expectError(t, "two disks", []byte(strings.Replace(domain, "passwd", "root", 1)), "root")
-	expectError(t, "x86", []byte(strings.Replace(domain, "i686", "s390x", 1)))
+	expectError(t, "unsupported CPU architecture", []byte(strings.Replace(domain, "i686", "mips", 1)))
 }
 
 const qmConf = `bios: ovmf

@@ -74,7 +74,7 @@ type enforcer struct {
 	now       func() time.Duration
 	deadlines map[hypercall.UUID]time.Duration
 	domains   map[domainKey]*domain
-	// resetAt is the latest time at which the watchdog fires.
+	// resetAt is the latest time at which the watchdog fires, or zero before it is first set.
 	resetAt time.Duration
 }
 
@@ -100,7 +100,7 @@ func (e *enforcer) enforce() error {
 		return failed
 	}
 	failed = e.arm(earliest)
-	armed := failed == nil && e.resetAt <= earliest
+	armed := failed == nil && e.resetAt != 0 && e.resetAt <= earliest
 	for key, d := range e.domains {
 		err := e.setPaused(key, !mayRun[key] || !armed)
 		if d.orphaned {

@@ -23,7 +23,7 @@ func (u UUID) String() string {
 	return fmt.Sprintf("%x-%x-%x-%x-%x", u[:4], u[4:6], u[6:8], u[8:10], u[10:])
 }
 
-// State tells whether and why a domain has shut down.
+// State reports whether and why a domain has shut down.
 type State int
 
 // The states after Alive are Xen's shutdown codes, in the order of xen/include/public/sched.h.

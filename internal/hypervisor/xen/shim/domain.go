@@ -139,7 +139,7 @@ func (s *shim) checkDomain() error {
 	return errors.New("the Xen domain crashed; see its console log")
 }
 
-// checkBootLoader returns an error if PV GRUB has given up.
+// checkBootLoader returns an error if PV GRUB has failed.
 func (s *shim) checkBootLoader() error {
 	if !s.console.stuckInBootLoader() {
 		return nil

@@ -66,7 +66,7 @@ func (s *shim) endOutgoing() {
 	switch {
 	case o == nil:
 		return
-	case o.preCopy: // Closing the stream makes xl give up.
+	case o.preCopy: // Closing the stream makes xl abort.
 	case o.stream == nil:
 		o.xl.Kill() // xl has not touched the domain yet.
 	default:

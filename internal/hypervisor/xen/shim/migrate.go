@@ -103,7 +103,7 @@ func (s *shim) relay(target net.Conn) {
 	o.target, o.answered = target, make(chan struct{})
 	s.tasks.Go(func() {
 		defer context.AfterFunc(s.life, func() { _ = o.stream.Close() })()
-		_ = copyStream(target, o.stream, &s.sent) // The target's answer tells the outcome.
+		_ = copyStream(target, o.stream, &s.sent) // The target's response reports the outcome.
 	})
 	s.use(target, func() {
 		defer close(o.answered)

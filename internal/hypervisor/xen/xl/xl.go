@@ -93,7 +93,7 @@ func (b *limitedBuffer) Write(p []byte) (int, error) {
 var (
 	// errorLine matches an error from libxl or libxc, and captures it without the source location.
 	errorLine = regexp.MustCompile(`(?m)^\w+: error: (?:panic: )?(?:\S+\.c:\d+: ?\w+: )?(?:Domain \d+:)?(.+)$`)
-	// progressLine matches what xl prints when all is well.
+	// progressLine matches the progress messages of xl.
 	progressLine = regexp.MustCompile(`(?m)^(Parsing config|Saving to|Loading new|xc: info|libxl: warning).*\n`)
 )
 
