@@ -27,8 +27,9 @@ import (
 
 var updateDocs = flag.Bool("update-docs", false, "rewrite the table in docs/how-to/architectures.md")
 
-// firmwareBanners holds what the firmware prints on the boards for which Debian has no kernel.
-var firmwareBanners = map[string]string{"sparc64": "OpenBIOS", "ppc": "OpenBIOS", "hppa": "SeaBIOS", "alpha": ">>>"}
+// firmwareBanners holds what the firmware prints on the boards for which Debian has no kernel. The
+// firmware of hppa powers the machine off if it finds nothing to boot, so its console may be gone.
+var firmwareBanners = map[string]string{"sparc64": "OpenBIOS", "ppc": "OpenBIOS", "hppa": "", "alpha": ">>>"}
 
 // TestArchitectures runs a machine of each architecture, and compares what has worked with that
 // architecture's row in the documentation.
@@ -126,7 +127,14 @@ func (a foreignMachine) moveMemory(w *harness.Watcher) string {
 // runFirmware starts a machine with an empty disk, and returns the cells of the documentation's table.
 func (a foreignMachine) runFirmware(banner string) []string {
 	a.Argon(a.s, "volume", "create", a.name, "--size", "16MiB")
-	a.Argon(a.s, "machine", "create", a.name, "--arch", a.name, "--volume", a.name, "--memory", "256MiB")
+	a.Argon(a.s, "machine", "create", a.name, "--arch", a.name, "--volume", a.name, "--memory", "256MiB", "--no-wait")
+	if banner == "" {
+		a.Eventually("the firmware powers the machine off", func() bool {
+			return strings.Contains(a.Argon(a.s, "machine", "show", a.name), "powered off from inside")
+		})
+		return []string{"firmware only", "not tested", "no", "no"}
+	}
+	a.Running(a.s, a.name)
 	a.Console(a.s, a.name).Expect(banner)
 	return []string{"firmware only", "not tested", a.moveMemory(nil), a.hotplug()}
 }
