@@ -408,8 +408,12 @@ func TestLoadBalancing(t *testing.T) {
 	}
 	w.publish(pubs[2:]...)
 	for range 100 {
-		if who, _ := io.ReadAll(w.dial(at)); string(who) == "M3" {
-			return
+		// A connection to a backend that is being removed is reset, possibly before Dial returns.
+		if conn, err := net.Dial("tcp", at); err == nil {
+			who, _ := io.ReadAll(conn)
+			if _ = conn.Close(); string(who) == "M3" {
+				return
+			}
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
