@@ -140,7 +140,9 @@ func (s *shim) use(c io.Closer, task func()) {
 func (s *shim) serve(conn *net.UnixConn) {
 	var req Request
 	file, err := receive(conn, &req)
-	defer file.Close()
+	if file != nil {
+		defer file.Close()
+	}
 	if req.File = file; err == nil && req.Op != Describe {
 		ctx, cancel := context.WithCancel(s.life)
 		s.tasks.Go(func() {
