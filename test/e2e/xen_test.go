@@ -27,9 +27,12 @@ func TestXenConformance(t *testing.T) {
 	}
 	for version, system := range map[string]harness.System{"4.17": harness.Xen417, "4.20": harness.Xen420} {
 		t.Run(version, func(t *testing.T) {
-			out := system.Boot(t, files).Run("xen.test -test.v -test.run TestConformance -guest /data/guest")
-			if t.Log(out); strings.Count(out, "--- PASS: TestConformance/") != 3 {
-				t.Error("the suite did not run in all three modes")
+			host := system.Boot(t, files)
+			for _, mode := range []string{"pv", "pvh", "hvm"} { // Each mode takes several minutes.
+				out := host.Run("xen.test -test.v -test.run 'TestConformance/" + mode + "$' -guest /data/guest")
+				if t.Log(out); !strings.Contains(out, "--- PASS: TestConformance/"+mode) {
+					t.Errorf("the suite did not run in mode %s", mode)
+				}
 			}
 		})
 	}
