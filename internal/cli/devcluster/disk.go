@@ -95,7 +95,12 @@ func Unmount(ctx context.Context, dir string) error {
 	if err != nil {
 		return fmt.Errorf("unmount %s: %w", dir, err)
 	}
-	return nil
+	// A mount namespace that was created meanwhile, such as a container's in another dev cluster, has
+	// a copy of the mount and keeps the device busy. Removing the mount point detaches all such copies.
+	if unix.Rmdir(dir) != nil {
+		return nil
+	}
+	return os.Mkdir(dir, 0o700)
 }
 
 // unmount unmounts dir and waits until no loop device uses the disk file. Mounting the file again
@@ -106,13 +111,6 @@ func unmount(ctx context.Context, disk, dir string) error {
 	}
 	if err := Unmount(ctx, dir); err != nil {
 		return err
-	}
-	// A mount namespace that was created meanwhile, such as a container's in another dev cluster, has
-	// a copy of the mount. Removing the mount point detaches all such copies.
-	if unix.Rmdir(dir) == nil {
-		if err := os.Mkdir(dir, 0o700); err != nil {
-			return err
-		}
 	}
 	for {
 		out, err := exec.CommandContext(ctx, "losetup", "-j", disk).Output()
