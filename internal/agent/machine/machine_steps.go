@@ -205,11 +205,9 @@ func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) ma
 // missingPrerequisite describes what this server still needs before it can run a machine. It
 // returns "" if nothing is missing.
 func (p *Pass) missingPrerequisite(m *argonv1.Machine) string {
-	if record.IsContainer(m) || m.GetSpec().GetDirectBoot() != nil {
-		for _, id := range p.plan.State.ImagesToRun(m) {
-			if !p.images.Has(id) {
-				return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
-			}
+	for _, id := range p.plan.State.ImagesToRun(m) {
+		if !p.images.Has(id) {
+			return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
 		}
 	}
 	if record.IsContainer(m) {
@@ -285,7 +283,7 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 	g.hardware.reported = m.GetStatus().GetDiskSizes()
 	// Migrations and checkpoints need the acceleration. The status lacks it if the previous daemon
 	// exited just after it had started the guest.
-	g.acceleration = hypervisor.Acceleration(record.FormatEnum(m.GetStatus().GetAcceleration()))
+	g.acceleration = driverAcceleration(m.GetStatus().GetAcceleration())
 	if slices.Contains(g.driver.Capabilities().Kinds, hypervisor.KindXenDomain) {
 		g.acceleration = hypervisor.Xen
 	}
@@ -365,7 +363,7 @@ func (rc *Reconciler) accelerationFor(m *argonv1.Machine) (hypervisor.Accelerati
 	if err != nil {
 		return "", err
 	}
-	switch want := hypervisor.Acceleration(record.FormatEnum(m.GetSpec().GetAcceleration())); {
+	switch want := driverAcceleration(m.GetSpec().GetAcceleration()); {
 	case want == hypervisor.TCG:
 		return want, nil
 	case want != hypervisor.KVM && probe.Acceleration == hypervisor.Xen: // Dom0 has no KVM.

@@ -314,7 +314,7 @@ func progressOf(t hypervisor.Transfer) *argonv1.MigrationProgress {
 // on the source server.
 func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetMigration().GetEpoch()
-	accel := hypervisor.Acceleration(record.FormatEnum(m.GetStatus().GetAcceleration()))
+	accel := driverAcceleration(m.GetStatus().GetAcceleration())
 	g := newGuest(GuestID(id, epoch), mg.drivers.For(kindOf(accel)), guestSeen{
 		epoch: epoch, acceleration: accel,
 		limits: limitsSeen{unknown: limitsOf(m) != hypervisor.Limits{}},

@@ -66,6 +66,11 @@ func accelerationOf(a hypervisor.Acceleration) argonv1.Acceleration {
 	return is
 }
 
+// driverAcceleration is the inverse of accelerationOf.
+func driverAcceleration(a argonv1.Acceleration) hypervisor.Acceleration {
+	return hypervisor.Acceleration(record.FormatEnum(a))
+}
+
 // emitOnce emits an event unless an identical event is among the most recent events about the same
 // object. Without this check, the event would be repeated at every daemon restart.
 func (rc *Reconciler) emitOnce(ctx context.Context, e *argonv1.Event) {

@@ -189,7 +189,7 @@ func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argon
 	if err != nil {
 		return err
 	}
-	accel := hypervisor.Acceleration(record.FormatEnum(c.GetPlatform().GetAcceleration()))
+	accel := driverAcceleration(c.GetPlatform().GetAcceleration())
 	g := newGuest(GuestID(id, epoch), cp.drivers.For(kindOf(accel)), guestSeen{epoch: epoch, acceleration: accel, phase: guestPhase{restored, c.GetMeta().GetId()}})
 	spec, err := cp.launcher.spec(ctx, m, g)
 	defer closeDevices(spec.Networks...)
