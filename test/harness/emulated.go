@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -167,8 +168,14 @@ func (h *EmulatedHost) Console() string { return string(h.console.Bytes()) }
 func (h *EmulatedHost) Type(line string) {
 	h.t.Helper()
 	h.await(regexp.MustCompile(hostReady + `(?s:.*)# `))
-	if _, err := fmt.Fprintln(h.input, line); err != nil {
-		h.t.Fatal(err)
+	// Xen buffers only 128 bytes of input for a busy dom0, so each piece waits for the previous echo.
+	echoed := 0
+	for piece := range slices.Chunk([]byte(line+"\n"), 32) {
+		h.awaitConsole("the echo of "+line, func(console string) bool { return len(console) >= echoed })
+		echoed = len(h.Console()) + len(piece)
+		if _, err := h.input.Write(piece); err != nil {
+			h.t.Fatal(err)
+		}
 	}
 }
 
@@ -187,12 +194,15 @@ func (h *EmulatedHost) Run(command string) string {
 
 func (h *EmulatedHost) await(pattern *regexp.Regexp) []string {
 	h.t.Helper()
-	for deadline := time.Now().Add(3 * Timeout); ; time.Sleep(200 * time.Millisecond) {
-		if found := pattern.FindStringSubmatch(h.Console()); found != nil {
-			return found
-		}
+	h.awaitConsole(pattern.String(), pattern.MatchString)
+	return pattern.FindStringSubmatch(h.Console())
+}
+
+func (h *EmulatedHost) awaitConsole(expected string, printed func(console string) bool) {
+	h.t.Helper()
+	for deadline := time.Now().Add(3 * Timeout); !printed(h.Console()); time.Sleep(50 * time.Millisecond) {
 		if h.Down() || time.Now().After(deadline) {
-			h.t.Fatalf("host %s has not printed %s", h.Name, pattern)
+			h.t.Fatalf("host %s has not printed %s", h.Name, expected)
 		}
 	}
 }
