@@ -24,6 +24,8 @@ type kind struct {
 	// changeable lists the fields that can be changed after creation. Each entry also covers the
 	// field's subfields.
 	changeable []string
+	// needsStop lists the changeable fields that cannot be changed while the resource is running.
+	needsStop []string
 	// createOnly lists the fields that are used only at creation.
 	createOnly []string
 	// defaulted lists the fields for which a zero value asks the cluster to choose.
@@ -104,7 +106,9 @@ var kinds = []kind{
 			"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
 			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_failure", "spec.checkpoint_interval", "spec.checkpoints_kept",
 			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container", "spec.shares",
+			"spec.model.hypervisor", "spec.model.xen_mode", "spec.direct_boot",
 		},
+		needsStop: []string{"spec.model", "spec.direct_boot"},
 		createOnly: []string{
 			"image", "storage", "cd", "floppy", "on", "spec.cloud_init", "spec.container.image_id",
 			"volumes.local", "volumes.file_system", "volumes.storage",

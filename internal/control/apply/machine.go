@@ -15,6 +15,9 @@ import (
 // the request from the document. alignMachine returns the volume resizes that the document
 // requires.
 func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
+	if have.GetSpec().GetModel() == nil && want.GetSpec().GetModel() != nil {
+		have.Spec.Model = &argonv1.Model{} // Only some of its fields can change, so each is compared separately.
+	}
 	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
 	// volume beyond it.
 	sizeOf := func(volume string, desired uint64) uint64 {

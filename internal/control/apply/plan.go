@@ -88,6 +88,8 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			case under(c.Path, kindNamed(d.Kind).createOnly):
 			case !under(c.Path, kindNamed(d.Kind).changeable), c.Path == "spec.singleton" && c.To == "true":
 				err = errors.Join(err, fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
+			case under(c.Path, kindNamed(d.Kind).needsStop) && p.running[d.Resource]:
+				err = errors.Join(err, fmt.Errorf("%s: %s is running: stop it before you change its %s", d.Where, d, c.Field))
 			default:
 				changes = append(changes, c)
 			}

@@ -25,6 +25,8 @@ func sampleState() *State {
 	p.add("app", meta("web"), &argonv1.CreateAppRequest{Name: "web", Spec: &argonv1.AppSpec{
 		Instances: 2, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
 	}})
+	p.add("machine", meta("busy"), &argonv1.CreateMachineRequest{Name: "busy", Spec: &argonv1.MachineSpec{}})
+	p.running[resource("machine", "busy")] = true
 	p.refer("app image", meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
 	p.refer("image", meta("debian"), "debian")
 	return p
@@ -48,6 +50,10 @@ func TestApplyPlans(t *testing.T) {
 		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: secret "key" not found [CREATE secret key]`},
 		{"kind: app\nname: web\nspec: {singleton: true}", "", "apply cannot change its spec.singleton from false to true"},
 		{"kind: app\nname: web\nlabels: {a: b}", "app web: change labels none → a=b", ""},
+		{"kind: machine\nname: old\nspec: {model: {xenMode: pv}}", "machine old: change spec.model.xenMode XEN_MODE_UNSPECIFIED → XEN_MODE_PV", ""},
+		{"kind: machine\nname: old\nspec: {model: {architecture: x86-64, hypervisor: any}}", "", ""},
+		{"kind: machine\nname: busy\nspec: {model: {hypervisor: xen}}", "", "stop it before you change its spec.model.hypervisor"},
+		{"kind: machine\nname: old\nspec: {model: {architecture: s390x}}", "", "apply cannot change its spec.model.architecture"},
 		{"kind: machine\nname: old\nlabels: {role: db}", "", ""},
 		{"kind: machine\nname: old\nlabels: {role: web}", "machine old: change labels role=db → role=web", ""},
 		{"kind: machine\nname: new\nlabels: {role: web}\nimage: https://example.org/debian.qcow2", "machine new: create", ""},

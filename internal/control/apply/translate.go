@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This file converts the human-readable values in a YAML document to the form that the protobuf
@@ -161,10 +163,14 @@ func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, er
 	for i := range d.Values().Len() {
 		name := string(d.Values().Get(i).Name())
 		word := enumWord(d.Values().Get(i))
+		isAny := name == argonv1.Hypervisor_HYPERVISOR_UNSPECIFIED.String()
+		if isAny {
+			word = "any" // as in the CLI
+		}
 		if text == name || text == word {
 			return name, nil
 		}
-		if d.Values().Get(i).Number() != 0 {
+		if isAny || d.Values().Get(i).Number() != 0 {
 			words = append(words, word)
 		}
 	}
