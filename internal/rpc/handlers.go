@@ -289,6 +289,10 @@ func (h imageHandler) CheckImageAccess(ctx context.Context, req *connect.Request
 	return unary(ctx, req, h.api.images, imageops.Images.CheckImageAccess)
 }
 
+func (h imageHandler) CheckXenBoot(ctx context.Context, req *connect.Request[argonv1.CheckXenBootRequest]) (*connect.Response[argonv1.CheckXenBootResponse], error) {
+	return unary(ctx, req, h.api.images, imageops.Images.CheckXenBoot)
+}
+
 // machineHandler implements argonv1connect.MachineServiceHandler.
 type machineHandler struct{ api *API }
 

@@ -167,6 +167,10 @@ func (r remoteImages) ImportImage(ctx context.Context) ops.PeerStream[argonv1.Im
 	return forwardBidiStream(r.self, r.client.ImportImage(ctx))
 }
 
+func (r remoteImages) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.CheckXenBoot)
+}
+
 func forwardedRequest[Req any](self string, m *Req) *connect.Request[Req] {
 	req := connect.NewRequest(m)
 	req.Header().Set(forwarded, self)

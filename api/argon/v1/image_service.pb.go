@@ -791,6 +791,114 @@ func (*CheckImageAccessResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{13}
 }
 
+type CheckXenBootRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The image ID.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckXenBootRequest) Reset() {
+	*x = CheckXenBootRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckXenBootRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckXenBootRequest) ProtoMessage() {}
+
+func (x *CheckXenBootRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckXenBootRequest.ProtoReflect.Descriptor instead.
+func (*CheckXenBootRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *CheckXenBootRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type CheckXenBootResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// No file system has a configuration file or a boot loader that PV GRUB looks for.
+	LacksGrubConfig bool `protobuf:"varint,1,opt,name=lacks_grub_config,json=lacksGrubConfig,proto3" json:"lacks_grub_config,omitempty"`
+	// The image has Linux kernels, and all of them are known to be built without Xen PV support.
+	LacksPvKernel bool `protobuf:"varint,2,opt,name=lacks_pv_kernel,json=lacksPvKernel,proto3" json:"lacks_pv_kernel,omitempty"`
+	// The image has Linux kernels, and all of them are known to be built without Xen PVH support.
+	LacksPvhKernel bool `protobuf:"varint,3,opt,name=lacks_pvh_kernel,json=lacksPvhKernel,proto3" json:"lacks_pvh_kernel,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *CheckXenBootResponse) Reset() {
+	*x = CheckXenBootResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckXenBootResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckXenBootResponse) ProtoMessage() {}
+
+func (x *CheckXenBootResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckXenBootResponse.ProtoReflect.Descriptor instead.
+func (*CheckXenBootResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *CheckXenBootResponse) GetLacksGrubConfig() bool {
+	if x != nil {
+		return x.LacksGrubConfig
+	}
+	return false
+}
+
+func (x *CheckXenBootResponse) GetLacksPvKernel() bool {
+	if x != nil {
+		return x.LacksPvKernel
+	}
+	return false
+}
+
+func (x *CheckXenBootResponse) GetLacksPvhKernel() bool {
+	if x != nil {
+		return x.LacksPvhKernel
+	}
+	return false
+}
+
 type ImportImageRequest_Header struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -816,7 +924,7 @@ type ImportImageRequest_Header struct {
 
 func (x *ImportImageRequest_Header) Reset() {
 	*x = ImportImageRequest_Header{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[14]
+	mi := &file_argon_v1_image_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +936,7 @@ func (x *ImportImageRequest_Header) String() string {
 func (*ImportImageRequest_Header) ProtoMessage() {}
 
 func (x *ImportImageRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[14]
+	mi := &file_argon_v1_image_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -952,7 +1060,13 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x17CheckImageAccessRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\"\x1a\n" +
-	"\x18CheckImageAccessResponse2\xa2\x05\n" +
+	"\x18CheckImageAccessResponse\"%\n" +
+	"\x13CheckXenBootRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x94\x01\n" +
+	"\x14CheckXenBootResponse\x12*\n" +
+	"\x11lacks_grub_config\x18\x01 \x01(\bR\x0flacksGrubConfig\x12&\n" +
+	"\x0flacks_pv_kernel\x18\x02 \x01(\bR\rlacksPvKernel\x12(\n" +
+	"\x10lacks_pvh_kernel\x18\x03 \x01(\bR\x0elacksPvhKernel2\x82\x06\n" +
 	"\fImageService\x12_\n" +
 	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse\"\x0f\x8a\xb5\x18\v\n" +
 	"\x05image\x10\x06\x18\x01(\x010\x01\x12X\n" +
@@ -969,7 +1083,9 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"FetchImage\x12\x1b.argon.v1.FetchImageRequest\x1a\x1c.argon.v1.FetchImageResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\x05image\x10\x03\x18\x03 \x022\x02id0\x01\x12p\n" +
 	"\x10CheckImageAccess\x12!.argon.v1.CheckImageAccessRequest\x1a\".argon.v1.CheckImageAccessResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\x05image\x10\x01\x18\x03 \x022\x02idB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x05image\x10\x01\x18\x03 \x022\x02id\x12^\n" +
+	"\fCheckXenBoot\x12\x1d.argon.v1.CheckXenBootRequest\x1a\x1e.argon.v1.CheckXenBootResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05image\x10\x01\x18\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_image_service_proto_rawDescOnce sync.Once
@@ -983,7 +1099,7 @@ func file_argon_v1_image_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_service_proto_rawDescData
 }
 
-var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_argon_v1_image_service_proto_goTypes = []any{
 	(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
 	(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
@@ -999,17 +1115,19 @@ var file_argon_v1_image_service_proto_goTypes = []any{
 	(*FetchImageResponse)(nil),        // 11: argon.v1.FetchImageResponse
 	(*CheckImageAccessRequest)(nil),   // 12: argon.v1.CheckImageAccessRequest
 	(*CheckImageAccessResponse)(nil),  // 13: argon.v1.CheckImageAccessResponse
-	(*ImportImageRequest_Header)(nil), // 14: argon.v1.ImportImageRequest.Header
-	(*Image)(nil),                     // 15: argon.v1.Image
-	(Architecture)(0),                 // 16: argon.v1.Architecture
+	(*CheckXenBootRequest)(nil),       // 14: argon.v1.CheckXenBootRequest
+	(*CheckXenBootResponse)(nil),      // 15: argon.v1.CheckXenBootResponse
+	(*ImportImageRequest_Header)(nil), // 16: argon.v1.ImportImageRequest.Header
+	(*Image)(nil),                     // 17: argon.v1.Image
+	(Architecture)(0),                 // 18: argon.v1.Architecture
 }
 var file_argon_v1_image_service_proto_depIdxs = []int32{
-	14, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
-	15, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
-	15, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
-	15, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
-	15, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
-	16, // 5: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
+	16, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
+	17, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
+	17, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
+	17, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
+	17, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
+	18, // 5: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
 	0,  // 6: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
 	2,  // 7: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
 	4,  // 8: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
@@ -1017,15 +1135,17 @@ var file_argon_v1_image_service_proto_depIdxs = []int32{
 	8,  // 10: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
 	10, // 11: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
 	12, // 12: argon.v1.ImageService.CheckImageAccess:input_type -> argon.v1.CheckImageAccessRequest
-	1,  // 13: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
-	3,  // 14: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
-	5,  // 15: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
-	7,  // 16: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
-	9,  // 17: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
-	11, // 18: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
-	13, // 19: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
-	13, // [13:20] is the sub-list for method output_type
-	6,  // [6:13] is the sub-list for method input_type
+	14, // 13: argon.v1.ImageService.CheckXenBoot:input_type -> argon.v1.CheckXenBootRequest
+	1,  // 14: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
+	3,  // 15: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
+	5,  // 16: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
+	7,  // 17: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
+	9,  // 18: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
+	11, // 19: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
+	13, // 20: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
+	15, // 21: argon.v1.ImageService.CheckXenBoot:output_type -> argon.v1.CheckXenBootResponse
+	14, // [14:22] is the sub-list for method output_type
+	6,  // [6:14] is the sub-list for method input_type
 	6,  // [6:6] is the sub-list for extension type_name
 	6,  // [6:6] is the sub-list for extension extendee
 	0,  // [0:6] is the sub-list for field type_name
@@ -1049,7 +1169,7 @@ func file_argon_v1_image_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_image_service_proto_rawDesc), len(file_argon_v1_image_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -49,6 +49,7 @@ type ServerPeer interface {
 // ImagePeer runs image operations on another server.
 type ImagePeer interface {
 	ImportImage(ctx context.Context) PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]
+	CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error)
 }
 
 // PeerResponses is the stream of responses to an operation that was forwarded to a peer.

@@ -68,6 +68,21 @@ func describe(hints []*argonv1.Hint) (lines []string) {
 	return lines
 }
 
+// buildDisk runs a shell script that creates the file "disk", and returns that file's content.
+func buildDisk(t *testing.T, script string, args ...string) *io.SectionReader {
+	t.Helper()
+	cmd := exec.Command("sh", append([]string{"-ec", script, "sh"}, args...)...)
+	cmd.Dir = t.TempDir()
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	disk, err := os.ReadFile(filepath.Join(cmd.Dir, "disk"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return io.NewSectionReader(bytes.NewReader(disk), 0, int64(len(disk)))
+}
+
 func TestInspect(t *testing.T) {
 	needFUSE(t)
 	for _, c := range []struct {
@@ -81,16 +96,7 @@ func TestInspect(t *testing.T) {
 		{"/dev/sda2 eth0 ata_piix gzip", "ide", nil},
 		{"UUID=1 eth0 mptspi gzip", "sata", []string{"driver", "no supported hardware"}},
 	} {
-		cmd := exec.Command("sh", append([]string{"-ec", guest, "sh"}, strings.Fields(c.guest)...)...)
-		cmd.Dir = t.TempDir()
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-		disk, err := os.ReadFile(filepath.Join(cmd.Dir, "disk"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := Inspect(t.Context(), []*io.SectionReader{io.NewSectionReader(bytes.NewReader(disk), 0, int64(len(disk)))})
+		r, err := Inspect(t.Context(), []*io.SectionReader{buildDisk(t, guest, strings.Fields(c.guest)...)})
 		got := describe(r.Advice("m", c.bus))
 		if err != nil || len(got) != len(c.want) {
 			t.Fatalf("%s on %s: %q, %v", c.guest, c.bus, got, err)

@@ -57,31 +57,45 @@ func inspectExports(ctx context.Context, uris []string) (Report, error) {
 }
 
 // Inspect examines a machine's disks. It requires FUSE and grub-fstest.
-func Inspect(ctx context.Context, disks []*io.SectionReader) (Report, error) {
+func Inspect(ctx context.Context, disks []*io.SectionReader) (r Report, err error) {
+	err = withFileSystems(ctx, disks, func(systems []dir) { r = inspect(systems) })
+	return r, err
+}
+
+// withFileSystems calls examine with the root directory of each disk, partition and logical volume.
+func withFileSystems(ctx context.Context, disks []*io.SectionReader, examine func([]dir)) error {
 	tool, err := exec.LookPath("grub-fstest")
 	if err != nil {
 		if tool, err = exec.LookPath("grub2-fstest"); err != nil {
-			return Report{}, errors.New("grub-fstest not found: install grub-common")
+			return errors.New("grub-fstest not found: install grub-common")
 		}
 	}
 	box := sandbox.New()
 	defer box.Close()
 	paths, unmount, err := diskfs.Mount(box.Group(), disks)
 	if err != nil {
-		return Report{}, fmt.Errorf("expose disks through FUSE: %w", err)
+		return fmt.Errorf("expose disks through FUSE: %w", err)
 	}
 	defer unmount()
+	var crashed error
 	top := dir{run: func(read func(io.Reader) error, args ...string) error {
-		return run(box.Command(ctx, tool, slices.Concat([]string{"-c", strconv.Itoa(len(paths))}, paths, args)...), read)
+		cmd := box.Command(ctx, tool, slices.Concat([]string{"-c", strconv.Itoa(len(paths))}, paths, args)...)
+		err := run(cmd, read)
+		// A listing that failed this way must not be mistaken for an empty directory.
+		if args[0] == "ls" && cmd.ProcessState.ExitCode() < 0 {
+			crashed = fmt.Errorf("%s was killed or did not start: %w", tool, err)
+		}
+		return err
 	}}
 	var systems []dir
 	for _, device := range guestDevice.FindAllString(top.output("ls"), -1) {
 		systems = append(systems, dir{top.run, device})
 	}
 	if len(systems) == 0 {
-		return Report{}, fmt.Errorf("%s cannot read %s", tool, paths[0])
+		return fmt.Errorf("%s cannot read %s", tool, paths[0])
 	}
-	return inspect(systems), ctx.Err()
+	examine(systems)
+	return cmp.Or(ctx.Err(), crashed)
 }
 
 func run(cmd *exec.Cmd, read func(io.Reader) error) error {

@@ -52,6 +52,9 @@ const (
 	// ImageServiceCheckImageAccessProcedure is the fully-qualified name of the ImageService's
 	// CheckImageAccess RPC.
 	ImageServiceCheckImageAccessProcedure = "/argon.v1.ImageService/CheckImageAccess"
+	// ImageServiceCheckXenBootProcedure is the fully-qualified name of the ImageService's CheckXenBoot
+	// RPC.
+	ImageServiceCheckXenBootProcedure = "/argon.v1.ImageService/CheckXenBoot"
 )
 
 // ImageServiceClient is a client for the argon.v1.ImageService service.
@@ -70,6 +73,9 @@ type ImageServiceClient interface {
 	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
 	// FetchImage.
 	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
+	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
+	// method when it runs on a server that has no copy of the image.
+	CheckXenBoot(context.Context, *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error)
 }
 
 // NewImageServiceClient constructs a client for the argon.v1.ImageService service. By default, it
@@ -125,6 +131,12 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("CheckImageAccess")),
 			connect.WithClientOptions(opts...),
 		),
+		checkXenBoot: connect.NewClient[v1.CheckXenBootRequest, v1.CheckXenBootResponse](
+			httpClient,
+			baseURL+ImageServiceCheckXenBootProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("CheckXenBoot")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -137,6 +149,7 @@ type imageServiceClient struct {
 	removeImage      *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
 	fetchImage       *connect.Client[v1.FetchImageRequest, v1.FetchImageResponse]
 	checkImageAccess *connect.Client[v1.CheckImageAccessRequest, v1.CheckImageAccessResponse]
+	checkXenBoot     *connect.Client[v1.CheckXenBootRequest, v1.CheckXenBootResponse]
 }
 
 // ImportImage calls argon.v1.ImageService.ImportImage.
@@ -174,6 +187,11 @@ func (c *imageServiceClient) CheckImageAccess(ctx context.Context, req *connect.
 	return c.checkImageAccess.CallUnary(ctx, req)
 }
 
+// CheckXenBoot calls argon.v1.ImageService.CheckXenBoot.
+func (c *imageServiceClient) CheckXenBoot(ctx context.Context, req *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error) {
+	return c.checkXenBoot.CallUnary(ctx, req)
+}
+
 // ImageServiceHandler is an implementation of the argon.v1.ImageService service.
 type ImageServiceHandler interface {
 	// Imports an image. The first message is the header, and the data follows unless the header has a
@@ -190,6 +208,9 @@ type ImageServiceHandler interface {
 	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
 	// FetchImage.
 	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
+	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
+	// method when it runs on a server that has no copy of the image.
+	CheckXenBoot(context.Context, *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error)
 }
 
 // NewImageServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -241,6 +262,12 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("CheckImageAccess")),
 		connect.WithHandlerOptions(opts...),
 	)
+	imageServiceCheckXenBootHandler := connect.NewUnaryHandler(
+		ImageServiceCheckXenBootProcedure,
+		svc.CheckXenBoot,
+		connect.WithSchema(imageServiceMethods.ByName("CheckXenBoot")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.ImageService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ImageServiceImportImageProcedure:
@@ -257,6 +284,8 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 			imageServiceFetchImageHandler.ServeHTTP(w, r)
 		case ImageServiceCheckImageAccessProcedure:
 			imageServiceCheckImageAccessHandler.ServeHTTP(w, r)
+		case ImageServiceCheckXenBootProcedure:
+			imageServiceCheckXenBootHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -292,4 +321,8 @@ func (UnimplementedImageServiceHandler) FetchImage(context.Context, *connect.Req
 
 func (UnimplementedImageServiceHandler) CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.CheckImageAccess is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) CheckXenBoot(context.Context, *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.CheckXenBoot is not implemented"))
 }

@@ -42,6 +42,10 @@ func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineReq
 	if err := checkMachine(m); err != nil {
 		return nil, err
 	}
+	warnings, err := checkXenBoot(ctx, s.Parts, m)
+	if err != nil {
+		return nil, err
+	}
 	var machine *argonv1.Machine
 	var disk *argonv1.Volume
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
@@ -61,6 +65,7 @@ func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineReq
 			Replicas: make([]*argonv1.Replica, len(disk.GetReplicas())),
 		})
 	}
+	res.Warnings = append(res.Warnings, warnings...)
 	return res, nil
 }
 

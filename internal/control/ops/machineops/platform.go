@@ -2,7 +2,9 @@ package machineops
 
 import (
 	"cmp"
+	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -12,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/image"
 )
@@ -88,6 +91,44 @@ func checkImages(st *catalog.State, m *argonv1.Machine, names ...string) error {
 		}
 	}
 	return nil
+}
+
+// startsInPVGRUB reports whether a new machine is about to run PV GRUB with its image as the only disk.
+func startsInPVGRUB(req *argonv1.CreateMachineRequest) bool {
+	s := req.GetSpec()
+	return hardware.WantsXen(s.GetModel()) && hardware.XenMode(s.GetModel()) != hardware.XenHVM &&
+		!req.GetStopped() && s.GetDirectBoot() == nil && len(s.GetVolumeIds()) == 0 && req.GetCd() == ""
+}
+
+// checkXenBoot returns an error if a new machine's image is known not to boot with PV GRUB. It
+// returns a warning if the image cannot be inspected.
+func checkXenBoot(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest) (warnings []string, err error) {
+	if !startsInPVGRUB(req) {
+		return nil, nil
+	}
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// Other errors, such as a missing Xen server, come first. This transaction is never committed.
+	if _, _, err := planMachine(p, st, p.Store.Txn(), req, false); err != nil || req.GetImage() == "" {
+		return nil, err
+	}
+	found, err := imageops.InspectForXen(ctx, p, st, catalog.Named(&st.Images, req.GetImage()))
+	var missing string
+	mode := hardware.XenMode(req.GetSpec().GetModel())
+	switch {
+	case err != nil:
+		return []string{fmt.Sprintf("boot check skipped: %v", err)}, nil
+	case mode == hardware.XenPV && found.GetLacksPvKernel(), mode == hardware.XenPVH && found.GetLacksPvhKernel():
+		missing = "kernel that supports this mode"
+	case found.GetLacksGrubConfig():
+		missing = "/boot/grub/grub.cfg for PV GRUB"
+	default:
+		return nil, nil
+	}
+	return nil, ops.Errorf(ops.ReasonUnsuitable, "%s cannot boot in Xen mode %s, because it has no %s: use --xen-mode hvm or --kernel, or skip this check with --stopped",
+		ops.Resource{Kind: "image", Name: req.GetImage()}, record.FormatEnum(mode), missing)
 }
 
 // claimBootImages validates a machine's direct kernel boot. It adds the images to txn, so that the
