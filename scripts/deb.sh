@@ -38,8 +38,7 @@ cat >"$root/DEBIAN/control" <<-CONTROL
 	Priority: optional
 	Depends: iproute2
 	Recommends: $qemu, qemu-utils, runc, e2fsprogs, xfsprogs
-	Suggests: nfs-ganesha-vfs
-	Suggests: grub-common, ovmf, smartmontools, swtpm
+	Suggests: grub-common, nfs-ganesha-vfs, ovmf, smartmontools, swtpm
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 	Description: makes a set of Linux servers one machine
 	 Their disks form one replicated store, and virtual machines run on any server
