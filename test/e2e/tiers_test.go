@@ -44,7 +44,7 @@ var longTier = []string{
 	// These tests run inside an emulated machine that acts as the server.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only",
 	// These tests emulate Xen hosts or other architectures.
-	"TestXenConformance", "TestXenCluster", "TestXenPreCopy", "TestXenMachines", "TestArchitectures", "TestARM64Server",
+	"TestXenConformance", "TestXenCluster", "TestXenPreCopy", "TestXenMachines", "TestXenGuests", "TestArchitectures", "TestARM64Server",
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
 	// emulated guests, which takes too long for CI.
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -61,16 +62,52 @@ func TestXenMachines(t *testing.T) {
 	})
 }
 
+// TestXenGuests boots a complete Debian system with cloud-init in mode pv, and a disk with a BIOS boot
+// loader in mode hvm.
+func TestXenGuests(t *testing.T) {
+	image := harness.XenDebianImage(t)
+	x := newXenCluster(t, "xen1")
+	x.argon("machine", "create", "web", "--image", "guest", "--memory", "192MiB", "--publish", "8080:80", "--stopped")
+	manifest := filepath.Join(t.TempDir(), "web.yaml")
+	must(t, os.WriteFile(manifest, []byte("{kind: machine, name: web, stopped: false, spec: {model: {hypervisor: xen, xenMode: hvm}}}"), 0o600))
+	x.argon("apply", "-f", manifest)
+	w := x.Watch(8080, x.S(1))
+	// Under nested emulation, reading the kernel through the BIOS takes almost the usual timeout.
+	for deadline := time.Now().Add(2 * harness.Timeout); w.Highest() == 0 && time.Now().Before(deadline); {
+		time.Sleep(x.WatchInterval)
+	}
+	awaitBoot(x.Cluster, w, 1)
+	w.Stop()
+	if !x.Console(x.S(1), "web").Succeeds("grep HVM /sys/hypervisor/guest_type") {
+		t.Error("the guest is not an HVM domain")
+	}
+	x.argon("machine", "rm", "web", "--force", "--yes")
+
+	// The image and the disk stay on s1, because copying them into the emulator takes minutes.
+	x.argon("server", "set", "xen1", "--roles", "compute")
+	x.argon("image", "import", "debian", image)
+	alice := newSSHLogin(x.Cluster, "alice")
+	x.argon("machine", "create", "db", "--image", "debian", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "384MiB",
+		"--replicas", "1", "--publish", "2222:22", "--user", alice.user, "--ssh-key", alice.public())
+	alice.setAddress(x.S(1), "2222")
+	alice.eventually(t, "echo $USER $(hostname) $(cat /sys/hypervisor/guest_type)", "alice db PV")
+}
+
 func (x *xenCluster) refuseBadGuests(image string) {
 	x.argon("image", "import", "not-a-kernel", image+".initrd", "--format", "kernel")
 	x.argon("image", "import", "no-grub-cfg", harness.TinyImage(x.T))
+	create := []string{"machine", "create", "bad", "--image", "no-grub-cfg", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "128MiB"}
+	const refusal = "has no /boot/grub/grub.cfg"
+	x.refuses(refusal, create...)
+	if got := x.ArgonFails(x.S(2), create...); !strings.Contains(got, refusal) {
+		x.T.Errorf("on the witness, which stores no image: got %q, want %q", got, refusal)
+	}
 	for want, flags := range map[string][]string{
-		"Invalid kernel":                  {"--kernel", "not-a-kernel"},
-		"PV GRUB could not boot the disk": nil,
+		"Invalid kernel":                  {"--stopped", "--kernel", "not-a-kernel"},
+		"PV GRUB could not boot the disk": {"--stopped"},
 	} {
-		create := []string{"machine", "create", "bad", "--image", "no-grub-cfg", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "128MiB"}
-		_, err := x.S(1).Exec(x.T.Context(), append(create, flags...)...)
-		x.T.Logf("machine create %v: %v", flags, err)
+		x.argon(append(create, flags...)...)
+		x.argon("machine", "start", "bad", "--no-wait")
 		x.Eventually("an event says "+want, func() bool { return strings.Contains(x.argon("events"), want) })
 		x.argon("machine", "rm", "bad", "--force", "--yes")
 	}

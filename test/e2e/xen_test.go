@@ -137,6 +137,7 @@ func TestXenCluster(t *testing.T) {
 func TestXenPreCopy(t *testing.T) {
 	x := newXenCluster(t, "xen1", "xen2")
 	w := x.createGuest("pvh")
+	x.rebalance(w) // The balancer would skip a machine that has moved within the last hour.
 	x.migrate(w, 1)
 
 	// A drain migrates the guest too.
@@ -146,6 +147,23 @@ func TestXenPreCopy(t *testing.T) {
 	if now, _ := x.home(); now != other {
 		t.Errorf("the machine runs on %s after the drain, want %s", now.Name, other.Name)
 	}
+}
+
+// rebalance waits until the balancer has migrated the guest away from another machine. It uses an
+// anti-affinity rule, because a move for load would have to wait minutes for a usage report.
+func (x *xenCluster) rebalance(w *harness.Watcher) {
+	home, other := x.home()
+	x.argon("machine", "create", "neighbor", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv", "--memory", "160MiB",
+		"--on", home.Name, "--pin", "--anti-affinity", "pair", "--cpu-cap", "5%")
+	x.argon("machine", "set", "web", "--anti-affinity", "pair")
+	x.argon("cluster", "set", "--balance", "auto")
+	x.T.Log(x.argon("balance", "show"))
+	x.Eventually("rebalancing has moved the machine", func() bool {
+		now, _ := x.home()
+		return now == other
+	})
+	awaitBoot(x.Cluster, w, 1)
+	x.argon("machine", "rm", "neighbor", "--force", "--yes")
 }
 
 // xenFloatingIP is on the cluster's main network, which is where br0 leads on an emulated host.

@@ -4,10 +4,12 @@
 # except that JIT is off and user argon can connect to database argon over the
 # network without a password.
 #
-#   debian.sh OUTPUT [old]
+#   debian.sh OUTPUT [old|xen]
 #
 # With "old", the image simulates a physical host: it has Debian's generic kernel without
 # virtio drivers, and no cloud-init. Log in as root with the key OUTPUT.key.
+#
+# With "xen", the image boots with PV GRUB, and has no PostgreSQL service or guest agent.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -25,15 +27,19 @@ trap 'rm -rf "$work"' EXIT
 # shellcheck source=/dev/null
 suite=$(. /etc/os-release && [[ $ID == debian ]] && echo "$VERSION_CODENAME" || echo stable)
 
-export DISK=/dev/vda1 DRIVERS='virtio_pci virtio_blk virtio_net' KEY=
+export DISK=/dev/vda1 DRIVERS='virtio_pci virtio_blk virtio_net' VARIANT=${2-} KEY=
 packages=linux-image-cloud-amd64,cloud-init,qemu-guest-agent
 unneeded=(drivers/{net/ethernet,scsi})
-if [[ ${2-} == old ]]; then
+if [[ $VARIANT == old ]]; then
 	rm -f "$output.key"
 	ssh-keygen -q -t ed25519 -N '' -f "$output.key"
 	DISK=/dev/sda1 DRIVERS='ata_piix sd_mod e1000' KEY=$(cat "$output.key.pub")
 	packages=linux-image-amd64
 	unneeded=('*virtio' sound drivers/{gpu,iio,media,net/wireless,staging,usb} 'drivers/net/ethernet/[!i]')
+elif [[ $VARIANT == xen ]]; then
+	DISK=/dev/xvda1 DRIVERS='xen-blkfront xen-netfront'
+	packages=linux-image-amd64,cloud-init # PV GRUB cannot decompress the cloud kernel.
+	unneeded+=(sound drivers/{gpu,iio,media,net/wireless,staging,usb})
 fi
 
 # Setup hook, run before packages are installed: limit the initramfs to the required
@@ -82,6 +88,12 @@ echo 'host argon argon all trust' >>"$config/pg_hba.conf"
 chroot "$root" su postgres -c "pg_ctlcluster $version main start -- -o '-c listen_addresses='"
 chroot "$root" su postgres -c 'createuser argon && createdb -O argon argon'
 chroot "$root" su postgres -c "pg_ctlcluster $version main stop"
+if [ "$VARIANT" = xen ]; then
+	chroot "$root" systemctl disable --quiet postgresql.service serial-getty@ttyS0.service
+	mkdir -p "$root/boot/grub"
+	printf '%s\n' "linux /vmlinuz root=$DISK console=hvc0 quiet net.ifnames=0 mitigations=off cryptomgr.notests" \
+		'initrd /initrd.img' boot >"$root/boot/grub/grub.cfg"
+fi
 EOF
 
 # Exclude unneeded files, because the image is copied several times before it reaches

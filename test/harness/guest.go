@@ -67,6 +67,12 @@ func DebianImage(t testing.TB) string {
 	return build(t, "debian.sh", "debian.img")
 }
 
+// XenDebianImage returns the path of a Debian image with cloud-init that boots with PV GRUB.
+func XenDebianImage(t testing.TB) string {
+	t.Helper()
+	return build(t, "debian.sh", "xen-debian.img", "xen")
+}
+
 // FioImage builds a Debian image that has fio and runs commands received on its serial port.
 func FioImage(t testing.TB) string {
 	t.Helper()
