@@ -65,6 +65,11 @@ func (s *apiServer) state() *catalog.State {
 	return s.parts.View.State()
 }
 
+// unreachablePeers represents the other servers, which exist only in the catalog.
+type unreachablePeers struct{ ops.Peers }
+
+func (unreachablePeers) Images(string) (ops.ImagePeer, error) { return nil, net.ErrClosed }
+
 func startAPIServer(t *testing.T) *apiServer {
 	t.Helper()
 	s, log := &apiServer{t: t}, slog.New(slog.DiscardHandler)
@@ -76,7 +81,7 @@ func startAPIServer(t *testing.T) *apiServer {
 	s.must(err)
 	s.parts = &ops.Parts{
 		ServerID: "s1", Store: store, View: view, Ledgers: placement.NewLedgers(view), Images: images, Now: time.Now, Log: log,
-		Lost: func() map[string]time.Time { return nil },
+		Lost: func() map[string]time.Time { return nil }, Peers: unreachablePeers{},
 	}
 	s.dir, err = os.MkdirTemp("", "argon") // short enough for a socket's path
 	s.must(err)
