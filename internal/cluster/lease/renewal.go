@@ -55,7 +55,7 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 			r.close()
 		}
 	}()
-	redirects := 0
+	redirects, skipped := 0, false
 	try := func() {
 		r, sent := k.takeStream(ctx, redirects), k.boottime()
 		open[r] = true
@@ -94,11 +94,24 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 				continue
 			}
 			k.log.Debug("lease renewal failed", "err", a.err)
+			if skipped = !skipped && k.skipsVoter(a.err); skipped {
+				next.Reset(0)
+				continue
+			}
 			next.Reset(k.times.retry(k.servers()) + jitter(k.servers(), overdue))
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
+}
+
+// skipsVoter reports whether a failed renewal is worth one immediate retry at the next voter.
+//
+// All requests share one round-robin order, and the others are retried until a voter with a leader
+// answers. If this server reaches only one such voter, the voter without a leader is therefore next
+// after every pause. A large cluster cannot afford the extra attempts during an election.
+func (k *leaseRenewer) skipsVoter(err error) bool {
+	return errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) && k.servers() <= manyServers
 }
 
 // maxRedirects limits how many times one lease renewal may be redirected from one voter to another

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
@@ -78,6 +79,39 @@ func TestLateRenewal(t *testing.T) {
 			}
 		})
 	}
+}
+
+// leaderlessFirst is a pair of voters, of which the first has no leader. Other requests share the
+// round-robin order and are retried until they reach the second, so the first is next after any pause.
+type leaderlessFirst struct {
+	etcdserverpb.LeaseClient
+	refused time.Time
+}
+
+func (v *leaderlessFirst) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (etcdserverpb.Lease_LeaseKeepAliveClient, error) {
+	if time.Now().Equal(v.refused) {
+		return slowVoter{ctx: ctx}, nil
+	}
+	v.refused = time.Now()
+	return nil, rpctypes.ErrGRPCNoLeader
+}
+
+// A voter that is cut off from the leader must renew its lease through the third voter.
+func TestRenewalSkipsVoterWithoutLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		k := &leaseRenewer{
+			leases: &leaderlessFirst{}, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
+			boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 3 },
+			onRenewed: func(time.Duration) {},
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), k.until(0))
+		defer cancel()
+		defer k.closeStream()
+		if err := k.renew(ctx, 1); err != nil {
+			t.Errorf("the lease was not renewed before its deadline: %v", err)
+		}
+	})
 }
 
 // Every attempt opens a stream, which is expensive. While the voters of a large cluster hang, the
