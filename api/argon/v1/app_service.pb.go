@@ -1987,40 +1987,41 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\x05 \x01(\x04R\vmemoryBytes\x12\x12\n" +
 	"\x04zone\x18\x06 \x01(\tR\x04zone\"8\n" +
 	"\x11CreateBusResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app2\xd3\t\n" +
+	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app2\x87\n" +
 	"\n" +
-	"AppService\x12S\n" +
-	"\tCreateApp\x12\x1a.argon.v1.CreateAppRequest\x1a\x1b.argon.v1.CreateAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x06\x18\x01\x12P\n" +
-	"\bListApps\x12\x19.argon.v1.ListAppsRequest\x1a\x1a.argon.v1.ListAppsResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x01\x18\x01\x12J\n" +
-	"\x06GetApp\x12\x17.argon.v1.GetAppRequest\x1a\x18.argon.v1.GetAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x01\x18\x01\x12R\n" +
-	"\bWatchApp\x12\x19.argon.v1.WatchAppRequest\x1a\x1a.argon.v1.WatchAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x01\x18\x010\x01\x12J\n" +
-	"\x06SetApp\x12\x17.argon.v1.SetAppRequest\x1a\x18.argon.v1.SetAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\a\x18\x01\x12Y\n" +
-	"\vRollBackApp\x12\x1c.argon.v1.RollBackAppRequest\x1a\x1d.argon.v1.RollBackAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\a\x18\x01\x12P\n" +
-	"\bStartApp\x12\x19.argon.v1.StartAppRequest\x1a\x1a.argon.v1.StartAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x05\x18\x01\x12M\n" +
-	"\aStopApp\x12\x18.argon.v1.StopAppRequest\x1a\x19.argon.v1.StopAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x05\x18\x01\x12V\n" +
 	"\n" +
-	"RestartApp\x12\x1b.argon.v1.RestartAppRequest\x1a\x1c.argon.v1.RestartAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x05\x18\x01\x12S\n" +
-	"\tRemoveApp\x12\x1a.argon.v1.RemoveAppRequest\x1a\x1b.argon.v1.RemoveAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\b\x18\x01\x12X\n" +
+	"AppService\x12W\n" +
+	"\tCreateApp\x12\x1a.argon.v1.CreateAppRequest\x1a\x1b.argon.v1.CreateAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x06\x18\x018\x01@\x03\x12T\n" +
+	"\bListApps\x12\x19.argon.v1.ListAppsRequest\x1a\x1a.argon.v1.ListAppsResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x01\x18\x018\x01@\x01\x12N\n" +
+	"\x06GetApp\x12\x17.argon.v1.GetAppRequest\x1a\x18.argon.v1.GetAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x01\x18\x018\x01@\x01\x12V\n" +
+	"\bWatchApp\x12\x19.argon.v1.WatchAppRequest\x1a\x1a.argon.v1.WatchAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x01\x18\x018\x01@\x010\x01\x12N\n" +
+	"\x06SetApp\x12\x17.argon.v1.SetAppRequest\x1a\x18.argon.v1.SetAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\a\x18\x018\x01@\x03\x12]\n" +
+	"\vRollBackApp\x12\x1c.argon.v1.RollBackAppRequest\x1a\x1d.argon.v1.RollBackAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\a\x18\x018\x01@\x03\x12T\n" +
+	"\bStartApp\x12\x19.argon.v1.StartAppRequest\x1a\x1a.argon.v1.StartAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x05\x18\x018\x01@\x02\x12Q\n" +
+	"\aStopApp\x12\x18.argon.v1.StopAppRequest\x1a\x19.argon.v1.StopAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x05\x18\x018\x01@\x02\x12Z\n" +
 	"\n" +
-	"ReadAppLog\x12\x1b.argon.v1.ReadAppLogRequest\x1a\x1c.argon.v1.ReadAppLogResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x02\x18\x010\x01\x12W\n" +
-	"\tExecInApp\x12\x1a.argon.v1.ExecInAppRequest\x1a\x1b.argon.v1.ExecInAppResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x04\x18\x01(\x010\x01\x12\x80\x01\n" +
+	"RestartApp\x12\x1b.argon.v1.RestartAppRequest\x1a\x1c.argon.v1.RestartAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x05\x18\x018\x01@\x02\x12W\n" +
+	"\tRemoveApp\x12\x1a.argon.v1.RemoveAppRequest\x1a\x1b.argon.v1.RemoveAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\b\x18\x018\x01@\x03\x12\\\n" +
+	"\n" +
+	"ReadAppLog\x12\x1b.argon.v1.ReadAppLogRequest\x1a\x1c.argon.v1.ReadAppLogResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x02\x18\x018\x01@\x020\x01\x12[\n" +
+	"\tExecInApp\x12\x1a.argon.v1.ExecInAppRequest\x1a\x1b.argon.v1.ExecInAppResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x04\x18\x018\x01@\x03(\x010\x01\x12\x80\x01\n" +
 	"\x12SignAppCertificate\x12#.argon.v1.SignAppCertificateRequest\x1a$.argon.v1.SignAppCertificateResponse\"\x1f\x8a\xb5\x18\x1b\n" +
 	"\amachine\x10\x03\x18\x03 \x022\n" +
-	"machine_id\x12S\n" +
-	"\tCreateBus\x12\x1a.argon.v1.CreateBusRequest\x1a\x1b.argon.v1.CreateBusResponse\"\r\x8a\xb5\x18\t\n" +
-	"\x03app\x10\x06\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"machine_id\x12W\n" +
+	"\tCreateBus\x12\x1a.argon.v1.CreateBusRequest\x1a\x1b.argon.v1.CreateBusResponse\"\x11\x8a\xb5\x18\r\n" +
+	"\x03app\x10\x06\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_app_service_proto_rawDescOnce sync.Once

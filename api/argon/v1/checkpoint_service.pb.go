@@ -438,17 +438,17 @@ const file_argon_v1_checkpoint_service_proto_rawDesc = "" +
 	"\x17RemoveCheckpointRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1a\n" +
-	"\x18RemoveCheckpointResponse2\xda\x02\n" +
-	"\x11CheckpointService\x12l\n" +
-	"\x0fListCheckpoints\x12 .argon.v1.ListCheckpointsRequest\x1a!.argon.v1.ListCheckpointsResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x18RemoveCheckpointResponse2\xe6\x02\n" +
+	"\x11CheckpointService\x12p\n" +
+	"\x0fListCheckpoints\x12 .argon.v1.ListCheckpointsRequest\x1a!.argon.v1.ListCheckpointsResponse\"\x18\x8a\xb5\x18\x14\n" +
 	"\n" +
-	"checkpoint\x10\x01\x18\x01\x12f\n" +
-	"\rGetCheckpoint\x12\x1e.argon.v1.GetCheckpointRequest\x1a\x1f.argon.v1.GetCheckpointResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"checkpoint\x10\x01\x18\x018\x01@\x01\x12j\n" +
+	"\rGetCheckpoint\x12\x1e.argon.v1.GetCheckpointRequest\x1a\x1f.argon.v1.GetCheckpointResponse\"\x18\x8a\xb5\x18\x14\n" +
 	"\n" +
-	"checkpoint\x10\x01\x18\x01\x12o\n" +
-	"\x10RemoveCheckpoint\x12!.argon.v1.RemoveCheckpointRequest\x1a\".argon.v1.RemoveCheckpointResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"checkpoint\x10\x01\x18\x018\x01@\x01\x12s\n" +
+	"\x10RemoveCheckpoint\x12!.argon.v1.RemoveCheckpointRequest\x1a\".argon.v1.RemoveCheckpointResponse\"\x18\x8a\xb5\x18\x14\n" +
 	"\n" +
-	"checkpoint\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"checkpoint\x10\b\x18\x018\x01@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_checkpoint_service_proto_rawDescOnce sync.Once

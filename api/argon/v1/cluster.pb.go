@@ -138,6 +138,55 @@ func (Balance) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
+type CertificateSource int32
+
+const (
+	CertificateSource_CERTIFICATE_SOURCE_UNSPECIFIED CertificateSource = 0
+	CertificateSource_CERTIFICATE_SOURCE_UPLOADED    CertificateSource = 1
+	CertificateSource_CERTIFICATE_SOURCE_ACME        CertificateSource = 2
+)
+
+// Enum value maps for CertificateSource.
+var (
+	CertificateSource_name = map[int32]string{
+		0: "CERTIFICATE_SOURCE_UNSPECIFIED",
+		1: "CERTIFICATE_SOURCE_UPLOADED",
+		2: "CERTIFICATE_SOURCE_ACME",
+	}
+	CertificateSource_value = map[string]int32{
+		"CERTIFICATE_SOURCE_UNSPECIFIED": 0,
+		"CERTIFICATE_SOURCE_UPLOADED":    1,
+		"CERTIFICATE_SOURCE_ACME":        2,
+	}
+)
+
+func (x CertificateSource) Enum() *CertificateSource {
+	p := new(CertificateSource)
+	*p = x
+	return p
+}
+
+func (x CertificateSource) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CertificateSource) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_cluster_proto_enumTypes[2].Descriptor()
+}
+
+func (CertificateSource) Type() protoreflect.EnumType {
+	return &file_argon_v1_cluster_proto_enumTypes[2]
+}
+
+func (x CertificateSource) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CertificateSource.Descriptor instead.
+func (CertificateSource) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
 // Cluster is the singleton record that describes the cluster. It is written by init.
 type Cluster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -188,9 +237,12 @@ type Cluster struct {
 	// cluster of fewer than a few hundred servers has none.
 	RelayIds []string `protobuf:"bytes,60,rep,name=relay_ids,json=relayIds,proto3" json:"relay_ids,omitempty"`
 	// When an operator suspended fencing and failover. Unset while high availability is active.
-	HaPaused      *timestamppb.Timestamp `protobuf:"bytes,61,opt,name=ha_paused,json=haPaused,proto3" json:"ha_paused,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	HaPaused *timestamppb.Timestamp `protobuf:"bytes,61,opt,name=ha_paused,json=haPaused,proto3" json:"ha_paused,omitempty"`
+	// Unset if OpenID Connect is disabled.
+	IdentityProvider *IdentityProvider `protobuf:"bytes,71,opt,name=identity_provider,json=identityProvider,proto3" json:"identity_provider,omitempty"`
+	Console          *ConsoleStatus    `protobuf:"bytes,72,opt,name=console,proto3" json:"console,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Cluster) Reset() {
@@ -359,6 +411,20 @@ func (x *Cluster) GetRelayIds() []string {
 func (x *Cluster) GetHaPaused() *timestamppb.Timestamp {
 	if x != nil {
 		return x.HaPaused
+	}
+	return nil
+}
+
+func (x *Cluster) GetIdentityProvider() *IdentityProvider {
+	if x != nil {
+		return x.IdentityProvider
+	}
+	return nil
+}
+
+func (x *Cluster) GetConsole() *ConsoleStatus {
+	if x != nil {
+		return x.Console
 	}
 	return nil
 }
@@ -654,7 +720,21 @@ type Settings struct {
 	// the list is empty, only public addresses are allowed.
 	ImportAllow []string `protobuf:"bytes,70,rep,name=import_allow,json=importAllow,proto3" json:"import_allow,omitempty"`
 	// The name of the Store for new volumes and shares that do not name one. Empty means the mirror.
-	DefaultStore  string `protobuf:"bytes,71,opt,name=default_store,json=defaultStore,proto3" json:"default_store,omitempty"`
+	DefaultStore string `protobuf:"bytes,71,opt,name=default_store,json=defaultStore,proto3" json:"default_store,omitempty"`
+	// The DNS name of the web console and the API.
+	ConsoleName string `protobuf:"bytes,72,opt,name=console_name,json=consoleName,proto3" json:"console_name,omitempty"`
+	// A floating IP for the web console and the API, in a subnet of the servers that have the vote
+	// role.
+	ConsoleIp string `protobuf:"bytes,73,opt,name=console_ip,json=consoleIp,proto3" json:"console_ip,omitempty"`
+	// The directory URL of the ACME CA (RFC 8555) that issues the certificate for console_name. Empty
+	// disables ACME.
+	AcmeDirectory string `protobuf:"bytes,74,opt,name=acme_directory,json=acmeDirectory,proto3" json:"acme_directory,omitempty"`
+	// The contact address of the ACME account.
+	AcmeEmail string `protobuf:"bytes,75,opt,name=acme_email,json=acmeEmail,proto3" json:"acme_email,omitempty"`
+	// The CA certificates that verify a private ACME server. If empty, the system roots are used.
+	AcmeCaPem string `protobuf:"bytes,76,opt,name=acme_ca_pem,json=acmeCaPem,proto3" json:"acme_ca_pem,omitempty"`
+	// The port on which HTTP-01 challenges are answered. 0 means 80.
+	AcmeHttpPort  uint32 `protobuf:"varint,77,opt,name=acme_http_port,json=acmeHttpPort,proto3" json:"acme_http_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -794,6 +874,48 @@ func (x *Settings) GetDefaultStore() string {
 	return ""
 }
 
+func (x *Settings) GetConsoleName() string {
+	if x != nil {
+		return x.ConsoleName
+	}
+	return ""
+}
+
+func (x *Settings) GetConsoleIp() string {
+	if x != nil {
+		return x.ConsoleIp
+	}
+	return ""
+}
+
+func (x *Settings) GetAcmeDirectory() string {
+	if x != nil {
+		return x.AcmeDirectory
+	}
+	return ""
+}
+
+func (x *Settings) GetAcmeEmail() string {
+	if x != nil {
+		return x.AcmeEmail
+	}
+	return ""
+}
+
+func (x *Settings) GetAcmeCaPem() string {
+	if x != nil {
+		return x.AcmeCaPem
+	}
+	return ""
+}
+
+func (x *Settings) GetAcmeHttpPort() uint32 {
+	if x != nil {
+		return x.AcmeHttpPort
+	}
+	return 0
+}
+
 type Token struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The public part of the token; also its name.
@@ -930,7 +1052,12 @@ type ClientCertificate struct {
 	MetricsOnly bool `protobuf:"varint,9,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
 	// The CA that signed the certificate, identified as in Server.trusted_cas. A certificate that has
 	// no record gets one when the certificate is used. In such a record, this field is empty.
-	Authority     string `protobuf:"bytes,51,opt,name=authority,proto3" json:"authority,omitempty"`
+	Authority string `protobuf:"bytes,51,opt,name=authority,proto3" json:"authority,omitempty"`
+	// The user whose roles the certificate has. Empty for a metrics-only certificate, and for a
+	// certificate that was issued before Argon had users, which acts as a cluster admin.
+	UserId string `protobuf:"bytes,52,opt,name=user_id,json=userId,proto3" json:"user_id,omitempty"`
+	// The user's name.
+	User          string `protobuf:"bytes,53,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1035,11 +1162,214 @@ func (x *ClientCertificate) GetAuthority() string {
 	return ""
 }
 
+func (x *ClientCertificate) GetUserId() string {
+	if x != nil {
+		return x.UserId
+	}
+	return ""
+}
+
+func (x *ClientCertificate) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+// IdentityProvider configures login with OpenID Connect. The client secret is stored separately,
+// encrypted.
+type IdentityProvider struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An https URL.
+	Issuer   string `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
+	ClientId string `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
+	// The scopes to request besides "openid". The default is "profile", "email", and "groups" if the
+	// provider supports it.
+	Scopes []string `protobuf:"bytes,3,rep,name=scopes,proto3" json:"scopes,omitempty"`
+	// The default is "preferred_username", then "email".
+	UsernameClaim string `protobuf:"bytes,4,opt,name=username_claim,json=usernameClaim,proto3" json:"username_claim,omitempty"`
+	// The default is "groups".
+	GroupsClaim string `protobuf:"bytes,5,opt,name=groups_claim,json=groupsClaim,proto3" json:"groups_claim,omitempty"`
+	// The CA certificates that verify the provider. If empty, the system roots are used.
+	CaPem         string `protobuf:"bytes,6,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdentityProvider) Reset() {
+	*x = IdentityProvider{}
+	mi := &file_argon_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdentityProvider) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdentityProvider) ProtoMessage() {}
+
+func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
+func (*IdentityProvider) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *IdentityProvider) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
+	}
+	return ""
+}
+
+func (x *IdentityProvider) GetClientId() string {
+	if x != nil {
+		return x.ClientId
+	}
+	return ""
+}
+
+func (x *IdentityProvider) GetScopes() []string {
+	if x != nil {
+		return x.Scopes
+	}
+	return nil
+}
+
+func (x *IdentityProvider) GetUsernameClaim() string {
+	if x != nil {
+		return x.UsernameClaim
+	}
+	return ""
+}
+
+func (x *IdentityProvider) GetGroupsClaim() string {
+	if x != nil {
+		return x.GroupsClaim
+	}
+	return ""
+}
+
+func (x *IdentityProvider) GetCaPem() string {
+	if x != nil {
+		return x.CaPem
+	}
+	return ""
+}
+
+// ConsoleStatus describes the console's floating IP and its TLS certificate.
+type ConsoleStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server to which the floating IP is assigned.
+	ServerId string `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// Why no server answers for the floating IP.
+	IpProblem string `protobuf:"bytes,2,opt,name=ip_problem,json=ipProblem,proto3" json:"ip_problem,omitempty"`
+	// Unspecified if browsers get a certificate from the cluster CA.
+	CertificateSource  CertificateSource      `protobuf:"varint,3,opt,name=certificate_source,json=certificateSource,proto3,enum=argon.v1.CertificateSource" json:"certificate_source,omitempty"`
+	CertificateNames   []string               `protobuf:"bytes,4,rep,name=certificate_names,json=certificateNames,proto3" json:"certificate_names,omitempty"`
+	CertificateIssuer  string                 `protobuf:"bytes,5,opt,name=certificate_issuer,json=certificateIssuer,proto3" json:"certificate_issuer,omitempty"`
+	CertificateExpires *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=certificate_expires,json=certificateExpires,proto3" json:"certificate_expires,omitempty"`
+	// Why the last ACME order failed.
+	CertificateProblem string `protobuf:"bytes,7,opt,name=certificate_problem,json=certificateProblem,proto3" json:"certificate_problem,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *ConsoleStatus) Reset() {
+	*x = ConsoleStatus{}
+	mi := &file_argon_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConsoleStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConsoleStatus) ProtoMessage() {}
+
+func (x *ConsoleStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConsoleStatus.ProtoReflect.Descriptor instead.
+func (*ConsoleStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ConsoleStatus) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *ConsoleStatus) GetIpProblem() string {
+	if x != nil {
+		return x.IpProblem
+	}
+	return ""
+}
+
+func (x *ConsoleStatus) GetCertificateSource() CertificateSource {
+	if x != nil {
+		return x.CertificateSource
+	}
+	return CertificateSource_CERTIFICATE_SOURCE_UNSPECIFIED
+}
+
+func (x *ConsoleStatus) GetCertificateNames() []string {
+	if x != nil {
+		return x.CertificateNames
+	}
+	return nil
+}
+
+func (x *ConsoleStatus) GetCertificateIssuer() string {
+	if x != nil {
+		return x.CertificateIssuer
+	}
+	return ""
+}
+
+func (x *ConsoleStatus) GetCertificateExpires() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CertificateExpires
+	}
+	return nil
+}
+
+func (x *ConsoleStatus) GetCertificateProblem() string {
+	if x != nil {
+		return x.CertificateProblem
+	}
+	return ""
+}
+
 var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\a\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xad\b\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -1062,7 +1392,9 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\vca_rotation\x183 \x01(\v2\x14.argon.v1.CaRotationR\n" +
 	"caRotation\x12\x1b\n" +
 	"\trelay_ids\x18< \x03(\tR\brelayIds\x127\n" +
-	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\"\xb2\x01\n" +
+	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\x12G\n" +
+	"\x11identity_provider\x18G \x01(\v2\x1a.argon.v1.IdentityProviderR\x10identityProvider\x121\n" +
+	"\aconsole\x18H \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\"\xb2\x01\n" +
 	"\x0fClusterShutdown\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
@@ -1079,7 +1411,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\rAppEtcdMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\xc5\x05\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\x93\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -1097,7 +1429,15 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x04R\x15balanceBytesPerSecond\x12,\n" +
 	"\x12balance_link_moves\x18\v \x01(\rR\x10balanceLinkMoves\x12!\n" +
 	"\fimport_allow\x18F \x03(\tR\vimportAllow\x12#\n" +
-	"\rdefault_store\x18G \x01(\tR\fdefaultStore\"\xba\x02\n" +
+	"\rdefault_store\x18G \x01(\tR\fdefaultStore\x12!\n" +
+	"\fconsole_name\x18H \x01(\tR\vconsoleName\x12\x1d\n" +
+	"\n" +
+	"console_ip\x18I \x01(\tR\tconsoleIp\x12%\n" +
+	"\x0eacme_directory\x18J \x01(\tR\racmeDirectory\x12\x1d\n" +
+	"\n" +
+	"acme_email\x18K \x01(\tR\tacmeEmail\x12\x1e\n" +
+	"\vacme_ca_pem\x18L \x01(\tR\tacmeCaPem\x12$\n" +
+	"\x0eacme_http_port\x18M \x01(\rR\facmeHttpPort\"\xba\x02\n" +
 	"\x05Token\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
 	"\vsecret_hash\x18\x02 \x01(\fB\x03\x80\x01\x01R\n" +
@@ -1108,7 +1448,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x06 \x01(\x03R\brevision\x12\x18\n" +
 	"\aservers\x18\a \x01(\rR\aservers\x12\x1a\n" +
 	"\badmitted\x18\b \x03(\tR\badmitted\x12$\n" +
-	"\x05roles\x18\t \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\"\xfe\x02\n" +
+	"\x05roles\x18\t \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\"\xab\x03\n" +
 	"\x11ClientCertificate\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\tR\x06serial\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x124\n" +
@@ -1120,7 +1460,25 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"revoked_by\x18\a \x01(\tR\trevokedBy\x12\x1a\n" +
 	"\brevision\x18\b \x01(\x03R\brevision\x12!\n" +
 	"\fmetrics_only\x18\t \x01(\bR\vmetricsOnly\x12\x1c\n" +
-	"\tauthority\x183 \x01(\tR\tauthority*\x85\x01\n" +
+	"\tauthority\x183 \x01(\tR\tauthority\x12\x17\n" +
+	"\auser_id\x184 \x01(\tR\x06userId\x12\x12\n" +
+	"\x04user\x185 \x01(\tR\x04user\"\xc0\x01\n" +
+	"\x10IdentityProvider\x12\x16\n" +
+	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x1b\n" +
+	"\tclient_id\x18\x02 \x01(\tR\bclientId\x12\x16\n" +
+	"\x06scopes\x18\x03 \x03(\tR\x06scopes\x12%\n" +
+	"\x0eusername_claim\x18\x04 \x01(\tR\rusernameClaim\x12!\n" +
+	"\fgroups_claim\x18\x05 \x01(\tR\vgroupsClaim\x12\x15\n" +
+	"\x06ca_pem\x18\x06 \x01(\tR\x05caPem\"\xf1\x02\n" +
+	"\rConsoleStatus\x12\x1b\n" +
+	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1d\n" +
+	"\n" +
+	"ip_problem\x18\x02 \x01(\tR\tipProblem\x12J\n" +
+	"\x12certificate_source\x18\x03 \x01(\x0e2\x1b.argon.v1.CertificateSourceR\x11certificateSource\x12+\n" +
+	"\x11certificate_names\x18\x04 \x03(\tR\x10certificateNames\x12-\n" +
+	"\x12certificate_issuer\x18\x05 \x01(\tR\x11certificateIssuer\x12K\n" +
+	"\x13certificate_expires\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x12certificateExpires\x12/\n" +
+	"\x13certificate_problem\x18\a \x01(\tR\x12certificateProblem*\x85\x01\n" +
 	"\rShutdownPhase\x12\x1e\n" +
 	"\x1aSHUTDOWN_PHASE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17SHUTDOWN_PHASE_STOPPING\x10\x01\x12\x1a\n" +
@@ -1130,7 +1488,11 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\x13BALANCE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vBALANCE_OFF\x10\x01\x12\x13\n" +
 	"\x0fBALANCE_PROPOSE\x10\x02\x12\x10\n" +
-	"\fBALANCE_AUTO\x10\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\fBALANCE_AUTO\x10\x03*u\n" +
+	"\x11CertificateSource\x12\"\n" +
+	"\x1eCERTIFICATE_SOURCE_UNSPECIFIED\x10\x00\x12\x1f\n" +
+	"\x1bCERTIFICATE_SOURCE_UPLOADED\x10\x01\x12\x1b\n" +
+	"\x17CERTIFICATE_SOURCE_ACME\x10\x02B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_cluster_proto_rawDescOnce sync.Once
@@ -1144,57 +1506,64 @@ func file_argon_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_proto_rawDescData
 }
 
-var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_argon_v1_cluster_proto_goTypes = []any{
 	(ShutdownPhase)(0),            // 0: argon.v1.ShutdownPhase
 	(Balance)(0),                  // 1: argon.v1.Balance
-	(*Cluster)(nil),               // 2: argon.v1.Cluster
-	(*ClusterShutdown)(nil),       // 3: argon.v1.ClusterShutdown
-	(*CaRotation)(nil),            // 4: argon.v1.CaRotation
-	(*AppEtcd)(nil),               // 5: argon.v1.AppEtcd
-	(*AppEtcdMember)(nil),         // 6: argon.v1.AppEtcdMember
-	(*Settings)(nil),              // 7: argon.v1.Settings
-	(*Token)(nil),                 // 8: argon.v1.Token
-	(*ClientCertificate)(nil),     // 9: argon.v1.ClientCertificate
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(*SecretValue)(nil),           // 11: argon.v1.SecretValue
-	(Priority)(0),                 // 12: argon.v1.Priority
-	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
-	(CpuLevel)(0),                 // 14: argon.v1.CpuLevel
-	(Role)(0),                     // 15: argon.v1.Role
+	(CertificateSource)(0),        // 2: argon.v1.CertificateSource
+	(*Cluster)(nil),               // 3: argon.v1.Cluster
+	(*ClusterShutdown)(nil),       // 4: argon.v1.ClusterShutdown
+	(*CaRotation)(nil),            // 5: argon.v1.CaRotation
+	(*AppEtcd)(nil),               // 6: argon.v1.AppEtcd
+	(*AppEtcdMember)(nil),         // 7: argon.v1.AppEtcdMember
+	(*Settings)(nil),              // 8: argon.v1.Settings
+	(*Token)(nil),                 // 9: argon.v1.Token
+	(*ClientCertificate)(nil),     // 10: argon.v1.ClientCertificate
+	(*IdentityProvider)(nil),      // 11: argon.v1.IdentityProvider
+	(*ConsoleStatus)(nil),         // 12: argon.v1.ConsoleStatus
+	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
+	(*SecretValue)(nil),           // 14: argon.v1.SecretValue
+	(Priority)(0),                 // 15: argon.v1.Priority
+	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
+	(CpuLevel)(0),                 // 17: argon.v1.CpuLevel
+	(Role)(0),                     // 18: argon.v1.Role
 }
 var file_argon_v1_cluster_proto_depIdxs = []int32{
-	10, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
-	7,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
-	5,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
-	11, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
-	10, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
-	3,  // 5: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
-	4,  // 6: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
-	10, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
-	10, // 8: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
-	0,  // 9: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
-	12, // 10: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
-	10, // 11: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
-	6,  // 12: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
-	13, // 13: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
-	13, // 14: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
-	13, // 15: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
-	13, // 16: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
-	1,  // 17: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	14, // 18: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
-	10, // 19: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
-	10, // 20: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	15, // 21: argon.v1.Token.roles:type_name -> argon.v1.Role
-	10, // 22: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	10, // 23: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	10, // 24: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	13, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
+	8,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
+	6,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
+	14, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
+	13, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
+	4,  // 5: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
+	5,  // 6: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
+	13, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
+	11, // 8: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
+	12, // 9: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
+	13, // 10: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
+	0,  // 11: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
+	15, // 12: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
+	13, // 13: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	7,  // 14: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
+	16, // 15: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
+	16, // 16: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
+	16, // 17: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
+	16, // 18: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
+	1,  // 19: argon.v1.Settings.balance:type_name -> argon.v1.Balance
+	17, // 20: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
+	13, // 21: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
+	13, // 22: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	18, // 23: argon.v1.Token.roles:type_name -> argon.v1.Role
+	13, // 24: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	13, // 25: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	13, // 26: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	2,  // 27: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
+	13, // 28: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }
@@ -1210,8 +1579,8 @@ func file_argon_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_proto_rawDesc), len(file_argon_v1_cluster_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   8,
+			NumEnums:      3,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

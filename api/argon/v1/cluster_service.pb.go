@@ -2088,7 +2088,10 @@ type IssueClientCertificateRequest struct {
 	CertificateRequest []byte                 `protobuf:"bytes,2,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
 	Ttl                *durationpb.Duration   `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Restrict the certificate to GET /metrics, for use by a monitoring system.
-	MetricsOnly   bool `protobuf:"varint,4,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
+	MetricsOnly bool `protobuf:"varint,4,opt,name=metrics_only,json=metricsOnly,proto3" json:"metrics_only,omitempty"`
+	// The user to whom the certificate belongs. The default is the caller, or "admin" on the admin
+	// socket.
+	User          string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2149,6 +2152,13 @@ func (x *IssueClientCertificateRequest) GetMetricsOnly() bool {
 		return x.MetricsOnly
 	}
 	return false
+}
+
+func (x *IssueClientCertificateRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 type IssueClientCertificateResponse struct {
@@ -3511,6 +3521,111 @@ func (x *GetSupportBundleResponse) GetMissing() string {
 	return ""
 }
 
+type SetConsoleCertificateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The certificate, followed by its intermediates.
+	CertificatePem string `protobuf:"bytes,1,opt,name=certificate_pem,json=certificatePem,proto3" json:"certificate_pem,omitempty"`
+	KeyPem         string `protobuf:"bytes,2,opt,name=key_pem,json=keyPem,proto3" json:"key_pem,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *SetConsoleCertificateRequest) Reset() {
+	*x = SetConsoleCertificateRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetConsoleCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetConsoleCertificateRequest) ProtoMessage() {}
+
+func (x *SetConsoleCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetConsoleCertificateRequest.ProtoReflect.Descriptor instead.
+func (*SetConsoleCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *SetConsoleCertificateRequest) GetCertificatePem() string {
+	if x != nil {
+		return x.CertificatePem
+	}
+	return ""
+}
+
+func (x *SetConsoleCertificateRequest) GetKeyPem() string {
+	if x != nil {
+		return x.KeyPem
+	}
+	return ""
+}
+
+type SetConsoleCertificateResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Console       *ConsoleStatus         `protobuf:"bytes,1,opt,name=console,proto3" json:"console,omitempty"`
+	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetConsoleCertificateResponse) Reset() {
+	*x = SetConsoleCertificateResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetConsoleCertificateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetConsoleCertificateResponse) ProtoMessage() {}
+
+func (x *SetConsoleCertificateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetConsoleCertificateResponse.ProtoReflect.Descriptor instead.
+func (*SetConsoleCertificateResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *SetConsoleCertificateResponse) GetConsole() *ConsoleStatus {
+	if x != nil {
+		return x.Console
+	}
+	return nil
+}
+
+func (x *SetConsoleCertificateResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // A server in the upgrade order.
 type CheckUpgradeResponse_Step struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -3524,7 +3639,7 @@ type CheckUpgradeResponse_Step struct {
 
 func (x *CheckUpgradeResponse_Step) Reset() {
 	*x = CheckUpgradeResponse_Step{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3536,7 +3651,7 @@ func (x *CheckUpgradeResponse_Step) String() string {
 func (*CheckUpgradeResponse_Step) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3715,7 @@ type SimulateResponse_Summary struct {
 
 func (x *SimulateResponse_Summary) Reset() {
 	*x = SimulateResponse_Summary{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3612,7 +3727,7 @@ func (x *SimulateResponse_Summary) String() string {
 func (*SimulateResponse_Summary) ProtoMessage() {}
 
 func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3817,7 @@ type SimulateResponse_Problem struct {
 
 func (x *SimulateResponse_Problem) Reset() {
 	*x = SimulateResponse_Problem{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3829,7 @@ func (x *SimulateResponse_Problem) String() string {
 func (*SimulateResponse_Problem) ProtoMessage() {}
 
 func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,12 +3993,13 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"$\n" +
 	"\x12DeleteTokenRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x15\n" +
-	"\x13DeleteTokenResponse\"\xb4\x01\n" +
+	"\x13DeleteTokenResponse\"\xc8\x01\n" +
 	"\x1dIssueClientCertificateRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x13certificate_request\x18\x02 \x01(\fR\x12certificateRequest\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12!\n" +
-	"\fmetrics_only\x18\x04 \x01(\bR\vmetricsOnly\"\x91\x01\n" +
+	"\fmetrics_only\x18\x04 \x01(\bR\vmetricsOnly\x12\x12\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\"\x91\x01\n" +
 	"\x1eIssueClientCertificateResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\tR\x0ecertificatePem\x12,\n" +
 	"\x12ca_certificate_pem\x18\x02 \x01(\tR\x10caCertificatePem\x12\x18\n" +
@@ -3996,7 +4112,13 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x18GetSupportBundleResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bprogress\x18\x02 \x01(\tR\bprogress\x12\x18\n" +
-	"\amissing\x18\x03 \x01(\tR\amissing*\x9f\x01\n" +
+	"\amissing\x18\x03 \x01(\tR\amissing\"e\n" +
+	"\x1cSetConsoleCertificateRequest\x12'\n" +
+	"\x0fcertificate_pem\x18\x01 \x01(\tR\x0ecertificatePem\x12\x1c\n" +
+	"\akey_pem\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06keyPem\"n\n" +
+	"\x1dSetConsoleCertificateResponse\x121\n" +
+	"\aconsole\x18\x01 \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings*\x9f\x01\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\x19CLUSTER_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aCLUSTER_STATE_UNCONFIGURED\x10\x01\x12\x1a\n" +
@@ -4008,7 +4130,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xdc\x11\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xae\x13\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -4017,50 +4139,52 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x05Admit\x12\x16.argon.v1.AdmitRequest\x1a\x17.argon.v1.AdmitResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x06\x18\x04\x12k\n" +
 	"\x10RenewCertificate\x12!.argon.v1.RenewCertificateRequest\x1a\".argon.v1.RenewCertificateResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x04\x12T\n" +
-	"\bRotateCa\x12\x19.argon.v1.RotateCaRequest\x1a\x1a.argon.v1.RotateCaResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\a\x18\x01\x12P\n" +
-	"\x06Status\x12\x17.argon.v1.StatusRequest\x1a\x18.argon.v1.StatusResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\acluster\x10\x01\x18\x01 \x01\x12[\n" +
-	"\vCreateToken\x12\x1c.argon.v1.CreateTokenRequest\x1a\x1d.argon.v1.CreateTokenResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05token\x10\x06\x18\x01\x12X\n" +
+	"\x06server\x10\a\x18\x04\x12X\n" +
+	"\bRotateCa\x12\x19.argon.v1.RotateCaRequest\x1a\x1a.argon.v1.RotateCaResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\a\x18\x018\x02@\x04\x12T\n" +
+	"\x06Status\x12\x17.argon.v1.StatusRequest\x1a\x18.argon.v1.StatusResponse\"\x17\x8a\xb5\x18\x13\n" +
+	"\acluster\x10\x01\x18\x01 \x018\x04@\x01\x12_\n" +
+	"\vCreateToken\x12\x1c.argon.v1.CreateTokenRequest\x1a\x1d.argon.v1.CreateTokenResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05token\x10\x06\x18\x018\x02@\x04\x12\\\n" +
 	"\n" +
-	"ListTokens\x12\x1b.argon.v1.ListTokensRequest\x1a\x1c.argon.v1.ListTokensResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05token\x10\x01\x18\x01\x12[\n" +
-	"\vDeleteToken\x12\x1c.argon.v1.DeleteTokenRequest\x1a\x1d.argon.v1.DeleteTokenResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05token\x10\b\x18\x01\x12}\n" +
-	"\x16IssueClientCertificate\x12'.argon.v1.IssueClientCertificateRequest\x1a(.argon.v1.IssueClientCertificateResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06client\x10\x06\x18\x01\x12\\\n" +
-	"\vListClients\x12\x1c.argon.v1.ListClientsRequest\x1a\x1d.argon.v1.ListClientsResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06client\x10\x01\x18\x01\x12_\n" +
-	"\fRevokeClient\x12\x1d.argon.v1.RevokeClientRequest\x1a\x1e.argon.v1.RevokeClientResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06client\x10\b\x18\x01\x12Z\n" +
+	"ListTokens\x12\x1b.argon.v1.ListTokensRequest\x1a\x1c.argon.v1.ListTokensResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05token\x10\x01\x18\x018\x02@\x04\x12_\n" +
+	"\vDeleteToken\x12\x1c.argon.v1.DeleteTokenRequest\x1a\x1d.argon.v1.DeleteTokenResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05token\x10\b\x18\x018\x02@\x04\x12\x81\x01\n" +
+	"\x16IssueClientCertificate\x12'.argon.v1.IssueClientCertificateRequest\x1a(.argon.v1.IssueClientCertificateResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06client\x10\x06\x18\x018\x02@\x04\x12`\n" +
+	"\vListClients\x12\x1c.argon.v1.ListClientsRequest\x1a\x1d.argon.v1.ListClientsResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06client\x10\x01\x18\x018\x02@\x04\x12c\n" +
+	"\fRevokeClient\x12\x1d.argon.v1.RevokeClientRequest\x1a\x1e.argon.v1.RevokeClientResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06client\x10\b\x18\x018\x02@\x04\x12^\n" +
 	"\n" +
-	"SetCluster\x12\x1b.argon.v1.SetClusterRequest\x1a\x1c.argon.v1.SetClusterResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\a\x18\x01\x12Q\n" +
-	"\aPauseHa\x12\x18.argon.v1.PauseHaRequest\x1a\x19.argon.v1.PauseHaResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x05\x18\x01\x12T\n" +
-	"\bResumeHa\x12\x19.argon.v1.ResumeHaRequest\x1a\x1a.argon.v1.ResumeHaResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x05\x18\x01\x12K\n" +
-	"\x05GetHa\x12\x16.argon.v1.GetHaRequest\x1a\x17.argon.v1.GetHaResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x01\x18\x01\x12]\n" +
-	"\vShowBalance\x12\x1c.argon.v1.ShowBalanceRequest\x1a\x1d.argon.v1.ShowBalanceResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x01\x18\x01\x12Z\n" +
+	"SetCluster\x12\x1b.argon.v1.SetClusterRequest\x1a\x1c.argon.v1.SetClusterResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\a\x18\x018\x02@\x04\x12U\n" +
+	"\aPauseHa\x12\x18.argon.v1.PauseHaRequest\x1a\x19.argon.v1.PauseHaResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x05\x18\x018\x02@\x04\x12X\n" +
+	"\bResumeHa\x12\x19.argon.v1.ResumeHaRequest\x1a\x1a.argon.v1.ResumeHaResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x05\x18\x018\x02@\x04\x12O\n" +
+	"\x05GetHa\x12\x16.argon.v1.GetHaRequest\x1a\x17.argon.v1.GetHaResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x01\x18\x018\x02@\x01\x12a\n" +
+	"\vShowBalance\x12\x1c.argon.v1.ShowBalanceRequest\x1a\x1d.argon.v1.ShowBalanceResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x01\x18\x018\x02@\x01\x12^\n" +
 	"\n" +
-	"RunBalance\x12\x1b.argon.v1.RunBalanceRequest\x1a\x1c.argon.v1.RunBalanceResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x05\x18\x01\x12i\n" +
-	"\x0fShutDownCluster\x12 .argon.v1.ShutDownClusterRequest\x1a!.argon.v1.ShutDownClusterResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x05\x18\x01\x12{\n" +
-	"\x15CancelClusterShutdown\x12&.argon.v1.CancelClusterShutdownRequest\x1a'.argon.v1.CancelClusterShutdownResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x05\x18\x01\x12g\n" +
-	"\rBackupCluster\x12\x1e.argon.v1.BackupClusterRequest\x1a\x1f.argon.v1.BackupClusterResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\acluster\x10\x03\x18\x01 \x010\x01\x12`\n" +
-	"\fCheckUpgrade\x12\x1d.argon.v1.CheckUpgradeRequest\x1a\x1e.argon.v1.CheckUpgradeResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x01\x18\x01\x12T\n" +
-	"\bSimulate\x12\x19.argon.v1.SimulateRequest\x1a\x1a.argon.v1.SimulateResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x01\x18\x01\x12n\n" +
-	"\x10GetSupportBundle\x12!.argon.v1.GetSupportBundleRequest\x1a\".argon.v1.GetSupportBundleResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\acluster\x10\x03\x18\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"RunBalance\x12\x1b.argon.v1.RunBalanceRequest\x1a\x1c.argon.v1.RunBalanceResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x05\x18\x018\x02@\x02\x12m\n" +
+	"\x0fShutDownCluster\x12 .argon.v1.ShutDownClusterRequest\x1a!.argon.v1.ShutDownClusterResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x05\x18\x018\x02@\x04\x12\x7f\n" +
+	"\x15CancelClusterShutdown\x12&.argon.v1.CancelClusterShutdownRequest\x1a'.argon.v1.CancelClusterShutdownResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x05\x18\x018\x02@\x04\x12k\n" +
+	"\rBackupCluster\x12\x1e.argon.v1.BackupClusterRequest\x1a\x1f.argon.v1.BackupClusterResponse\"\x17\x8a\xb5\x18\x13\n" +
+	"\acluster\x10\x03\x18\x01 \x018\x02@\x040\x01\x12d\n" +
+	"\fCheckUpgrade\x12\x1d.argon.v1.CheckUpgradeRequest\x1a\x1e.argon.v1.CheckUpgradeResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x01\x18\x018\x02@\x01\x12X\n" +
+	"\bSimulate\x12\x19.argon.v1.SimulateRequest\x1a\x1a.argon.v1.SimulateResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x01\x18\x018\x02@\x01\x12r\n" +
+	"\x10GetSupportBundle\x12!.argon.v1.GetSupportBundleRequest\x1a\".argon.v1.GetSupportBundleResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x03\x18\x018\x02@\x040\x01\x12\x7f\n" +
+	"\x15SetConsoleCertificate\x12&.argon.v1.SetConsoleCertificateRequest\x1a'.argon.v1.SetConsoleCertificateResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\a\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_cluster_service_proto_rawDescOnce sync.Once
@@ -4075,7 +4199,7 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
 	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
@@ -4134,129 +4258,135 @@ var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(*SimulateResponse)(nil),               // 54: argon.v1.SimulateResponse
 	(*GetSupportBundleRequest)(nil),        // 55: argon.v1.GetSupportBundleRequest
 	(*GetSupportBundleResponse)(nil),       // 56: argon.v1.GetSupportBundleResponse
-	(*CheckUpgradeResponse_Step)(nil),      // 57: argon.v1.CheckUpgradeResponse.Step
-	(*SimulateResponse_Summary)(nil),       // 58: argon.v1.SimulateResponse.Summary
-	(*SimulateResponse_Problem)(nil),       // 59: argon.v1.SimulateResponse.Problem
-	(*Settings)(nil),                       // 60: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 61: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 62: argon.v1.Cluster
-	(*timestamppb.Timestamp)(nil),          // 63: google.protobuf.Timestamp
-	(*Server)(nil),                         // 64: argon.v1.Server
-	(Role)(0),                              // 65: argon.v1.Role
-	(*ServerView)(nil),                     // 66: argon.v1.ServerView
-	(*Hint)(nil),                           // 67: argon.v1.Hint
-	(*Store)(nil),                          // 68: argon.v1.Store
-	(*durationpb.Duration)(nil),            // 69: google.protobuf.Duration
-	(*Token)(nil),                          // 70: argon.v1.Token
-	(*ClientCertificate)(nil),              // 71: argon.v1.ClientCertificate
-	(Balance)(0),                           // 72: argon.v1.Balance
-	(ShutdownPhase)(0),                     // 73: argon.v1.ShutdownPhase
+	(*SetConsoleCertificateRequest)(nil),   // 57: argon.v1.SetConsoleCertificateRequest
+	(*SetConsoleCertificateResponse)(nil),  // 58: argon.v1.SetConsoleCertificateResponse
+	(*CheckUpgradeResponse_Step)(nil),      // 59: argon.v1.CheckUpgradeResponse.Step
+	(*SimulateResponse_Summary)(nil),       // 60: argon.v1.SimulateResponse.Summary
+	(*SimulateResponse_Problem)(nil),       // 61: argon.v1.SimulateResponse.Problem
+	(*Settings)(nil),                       // 62: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 63: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 64: argon.v1.Cluster
+	(*timestamppb.Timestamp)(nil),          // 65: google.protobuf.Timestamp
+	(*Server)(nil),                         // 66: argon.v1.Server
+	(Role)(0),                              // 67: argon.v1.Role
+	(*ServerView)(nil),                     // 68: argon.v1.ServerView
+	(*Hint)(nil),                           // 69: argon.v1.Hint
+	(*Store)(nil),                          // 70: argon.v1.Store
+	(*durationpb.Duration)(nil),            // 71: google.protobuf.Duration
+	(*Token)(nil),                          // 72: argon.v1.Token
+	(*ClientCertificate)(nil),              // 73: argon.v1.ClientCertificate
+	(Balance)(0),                           // 74: argon.v1.Balance
+	(ShutdownPhase)(0),                     // 75: argon.v1.ShutdownPhase
+	(*ConsoleStatus)(nil),                  // 76: argon.v1.ConsoleStatus
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
-	60, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
-	61, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	62, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	63, // 3: argon.v1.HaStatus.paused:type_name -> google.protobuf.Timestamp
+	62, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
+	63, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	64, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	65, // 3: argon.v1.HaStatus.paused:type_name -> google.protobuf.Timestamp
 	5,  // 4: argon.v1.PauseHaResponse.status:type_name -> argon.v1.HaStatus
 	5,  // 5: argon.v1.ResumeHaResponse.status:type_name -> argon.v1.HaStatus
 	5,  // 6: argon.v1.GetHaResponse.status:type_name -> argon.v1.HaStatus
-	60, // 7: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
-	62, // 8: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
-	64, // 9: argon.v1.InitResponse.server:type_name -> argon.v1.Server
-	65, // 10: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
-	62, // 11: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
-	64, // 12: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
-	64, // 13: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	65, // 14: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
-	62, // 15: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	64, // 16: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	62, // 17: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
+	62, // 7: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
+	64, // 8: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
+	66, // 9: argon.v1.InitResponse.server:type_name -> argon.v1.Server
+	67, // 10: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
+	64, // 11: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
+	66, // 12: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
+	66, // 13: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
+	67, // 14: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
+	64, // 15: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	66, // 16: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	64, // 17: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
 	0,  // 18: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	62, // 19: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	64, // 20: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	66, // 21: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	64, // 19: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	66, // 20: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	68, // 21: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
 	2,  // 22: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
 	27, // 23: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
 	26, // 24: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
 	44, // 25: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
-	67, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
-	68, // 27: argon.v1.StatusResponse.stores:type_name -> argon.v1.Store
+	69, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
+	70, // 27: argon.v1.StatusResponse.stores:type_name -> argon.v1.Store
 	1,  // 28: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	69, // 29: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	65, // 30: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	70, // 31: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	70, // 32: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	69, // 33: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	71, // 34: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	71, // 35: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	72, // 36: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	71, // 29: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	67, // 30: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	72, // 31: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	72, // 32: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	71, // 33: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	73, // 34: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	73, // 35: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	74, // 36: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
 	42, // 37: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
 	43, // 38: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	63, // 39: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	69, // 40: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
-	67, // 41: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
-	73, // 42: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
+	65, // 39: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	71, // 40: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	69, // 41: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
+	75, // 42: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
 	44, // 43: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
 	43, // 44: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	57, // 45: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
-	67, // 46: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
-	58, // 47: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
-	58, // 48: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
-	59, // 49: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
-	59, // 50: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
-	12, // 51: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	14, // 52: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	16, // 53: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	18, // 54: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	20, // 55: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	24, // 56: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	28, // 57: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	30, // 58: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	32, // 59: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	34, // 60: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	36, // 61: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	38, // 62: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 63: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	6,  // 64: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
-	8,  // 65: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
-	10, // 66: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
-	40, // 67: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	49, // 68: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	45, // 69: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
-	47, // 70: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
-	22, // 71: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	51, // 72: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
-	53, // 73: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
-	55, // 74: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
-	13, // 75: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	15, // 76: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	17, // 77: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	19, // 78: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	21, // 79: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	25, // 80: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	29, // 81: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	31, // 82: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	33, // 83: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	35, // 84: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	37, // 85: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	39, // 86: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 87: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	7,  // 88: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
-	9,  // 89: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
-	11, // 90: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
-	41, // 91: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	50, // 92: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	46, // 93: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
-	48, // 94: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
-	23, // 95: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	52, // 96: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
-	54, // 97: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
-	56, // 98: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
-	75, // [75:99] is the sub-list for method output_type
-	51, // [51:75] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	59, // 45: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	69, // 46: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
+	60, // 47: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	60, // 48: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	61, // 49: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	61, // 50: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	76, // 51: argon.v1.SetConsoleCertificateResponse.console:type_name -> argon.v1.ConsoleStatus
+	12, // 52: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	14, // 53: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	16, // 54: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	18, // 55: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	20, // 56: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
+	24, // 57: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	28, // 58: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	30, // 59: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	32, // 60: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	34, // 61: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	36, // 62: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	38, // 63: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	3,  // 64: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	6,  // 65: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
+	8,  // 66: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
+	10, // 67: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
+	40, // 68: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	49, // 69: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	45, // 70: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
+	47, // 71: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
+	22, // 72: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	51, // 73: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	53, // 74: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	55, // 75: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	57, // 76: argon.v1.ClusterService.SetConsoleCertificate:input_type -> argon.v1.SetConsoleCertificateRequest
+	13, // 77: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	15, // 78: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	17, // 79: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	19, // 80: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	21, // 81: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	25, // 82: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	29, // 83: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	31, // 84: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	33, // 85: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	35, // 86: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	37, // 87: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	39, // 88: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	4,  // 89: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	7,  // 90: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
+	9,  // 91: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
+	11, // 92: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
+	41, // 93: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	50, // 94: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	46, // 95: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
+	48, // 96: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
+	23, // 97: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	52, // 98: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	54, // 99: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	56, // 100: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	58, // 101: argon.v1.ClusterService.SetConsoleCertificate:output_type -> argon.v1.SetConsoleCertificateResponse
+	77, // [77:102] is the sub-list for method output_type
+	52, // [52:77] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -4276,7 +4406,7 @@ func file_argon_v1_cluster_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_service_proto_rawDesc), len(file_argon_v1_cluster_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   58,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -139,6 +139,9 @@ const (
 	RemedyAction_REMEDY_ACTION_CHANGE_HARDWARE RemedyAction = 49
 	// Confirm that the lost server is powered off.
 	RemedyAction_REMEDY_ACTION_CONFIRM_OFF RemedyAction = 60
+	RemedyAction_REMEDY_ACTION_LOG_IN      RemedyAction = 61
+	// Grant host access to the project. The argument names the feature.
+	RemedyAction_REMEDY_ACTION_ALLOW_HOST_ACCESS RemedyAction = 62
 )
 
 // Enum value maps for RemedyAction.
@@ -195,6 +198,8 @@ var (
 		48: "REMEDY_ACTION_ASK_VOTER",
 		49: "REMEDY_ACTION_CHANGE_HARDWARE",
 		60: "REMEDY_ACTION_CONFIRM_OFF",
+		61: "REMEDY_ACTION_LOG_IN",
+		62: "REMEDY_ACTION_ALLOW_HOST_ACCESS",
 	}
 	RemedyAction_value = map[string]int32{
 		"REMEDY_ACTION_UNSPECIFIED":            0,
@@ -248,6 +253,8 @@ var (
 		"REMEDY_ACTION_ASK_VOTER":              48,
 		"REMEDY_ACTION_CHANGE_HARDWARE":        49,
 		"REMEDY_ACTION_CONFIRM_OFF":            60,
+		"REMEDY_ACTION_LOG_IN":                 61,
+		"REMEDY_ACTION_ALLOW_HOST_ACCESS":      62,
 	}
 )
 
@@ -285,7 +292,7 @@ const (
 	ErrorReason_ERROR_REASON_UNSPECIFIED ErrorReason = 0
 	// invalid_argument: the request is invalid regardless of the cluster's state.
 	ErrorReason_ERROR_REASON_INVALID ErrorReason = 1
-	// unauthenticated: a client certificate is needed.
+	// unauthenticated: a valid session, API token or client certificate is needed.
 	ErrorReason_ERROR_REASON_NO_CERTIFICATE ErrorReason = 2
 	// permission_denied: the caller is not, or is no longer, authorized.
 	ErrorReason_ERROR_REASON_NOT_ALLOWED ErrorReason = 3
@@ -297,6 +304,8 @@ const (
 	ErrorReason_ERROR_REASON_CONFLICT ErrorReason = 6
 	// aborted: the operation started but did not finish.
 	ErrorReason_ERROR_REASON_INTERRUPTED ErrorReason = 7
+	// unauthenticated: the password, code or link of a login is wrong.
+	ErrorReason_ERROR_REASON_LOGIN_FAILED ErrorReason = 8
 	// This reason and the others in its group have the status code failed_precondition, which means
 	// that the same request may succeed later.
 	//
@@ -328,6 +337,10 @@ const (
 	ErrorReason_ERROR_REASON_TOO_MANY ErrorReason = 31
 	// resource_exhausted: the catalog is full.
 	ErrorReason_ERROR_REASON_CATALOG_FULL ErrorReason = 32
+	// resource_exhausted: the request would exceed a project's quota.
+	ErrorReason_ERROR_REASON_QUOTA_EXCEEDED ErrorReason = 33
+	// resource_exhausted: there were too many attempts; wait before the next one.
+	ErrorReason_ERROR_REASON_RATE_LIMITED ErrorReason = 34
 	// unavailable: the reachable voters do not form a quorum.
 	ErrorReason_ERROR_REASON_NO_QUORUM ErrorReason = 40
 	// unavailable: the target is unreachable or not ready; try again.
@@ -353,6 +366,7 @@ var (
 		5:  "ERROR_REASON_EXISTS",
 		6:  "ERROR_REASON_CONFLICT",
 		7:  "ERROR_REASON_INTERRUPTED",
+		8:  "ERROR_REASON_LOGIN_FAILED",
 		10: "ERROR_REASON_NO_CLUSTER",
 		11: "ERROR_REASON_IN_USE",
 		12: "ERROR_REASON_BUSY",
@@ -367,6 +381,8 @@ var (
 		30: "ERROR_REASON_NO_CAPACITY",
 		31: "ERROR_REASON_TOO_MANY",
 		32: "ERROR_REASON_CATALOG_FULL",
+		33: "ERROR_REASON_QUOTA_EXCEEDED",
+		34: "ERROR_REASON_RATE_LIMITED",
 		40: "ERROR_REASON_NO_QUORUM",
 		41: "ERROR_REASON_UNAVAILABLE",
 		42: "ERROR_REASON_TIMEOUT",
@@ -383,6 +399,7 @@ var (
 		"ERROR_REASON_EXISTS":          5,
 		"ERROR_REASON_CONFLICT":        6,
 		"ERROR_REASON_INTERRUPTED":     7,
+		"ERROR_REASON_LOGIN_FAILED":    8,
 		"ERROR_REASON_NO_CLUSTER":      10,
 		"ERROR_REASON_IN_USE":          11,
 		"ERROR_REASON_BUSY":            12,
@@ -397,6 +414,8 @@ var (
 		"ERROR_REASON_NO_CAPACITY":     30,
 		"ERROR_REASON_TOO_MANY":        31,
 		"ERROR_REASON_CATALOG_FULL":    32,
+		"ERROR_REASON_QUOTA_EXCEEDED":  33,
+		"ERROR_REASON_RATE_LIMITED":    34,
 		"ERROR_REASON_NO_QUORUM":       40,
 		"ERROR_REASON_UNAVAILABLE":     41,
 		"ERROR_REASON_TIMEOUT":         42,
@@ -684,7 +703,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
-	"\bargument\x18\x04 \x01(\tR\bargument*\x89\f\n" +
+	"\bargument\x18\x04 \x01(\tR\bargument*\xc8\f\n" +
 	"\fRemedyAction\x12\x1d\n" +
 	"\x19REMEDY_ACTION_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12REMEDY_ACTION_LIST\x10\x01\x12 \n" +
@@ -737,7 +756,9 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x1aREMEDY_ACTION_PUBLISH_PORT\x10/\x12\x1b\n" +
 	"\x17REMEDY_ACTION_ASK_VOTER\x100\x12!\n" +
 	"\x1dREMEDY_ACTION_CHANGE_HARDWARE\x101\x12\x1d\n" +
-	"\x19REMEDY_ACTION_CONFIRM_OFF\x10<*\xa8\x06\n" +
+	"\x19REMEDY_ACTION_CONFIRM_OFF\x10<\x12\x18\n" +
+	"\x14REMEDY_ACTION_LOG_IN\x10=\x12#\n" +
+	"\x1fREMEDY_ACTION_ALLOW_HOST_ACCESS\x10>*\x87\a\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +
@@ -746,7 +767,8 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x16ERROR_REASON_NOT_FOUND\x10\x04\x12\x17\n" +
 	"\x13ERROR_REASON_EXISTS\x10\x05\x12\x19\n" +
 	"\x15ERROR_REASON_CONFLICT\x10\x06\x12\x1c\n" +
-	"\x18ERROR_REASON_INTERRUPTED\x10\a\x12\x1b\n" +
+	"\x18ERROR_REASON_INTERRUPTED\x10\a\x12\x1d\n" +
+	"\x19ERROR_REASON_LOGIN_FAILED\x10\b\x12\x1b\n" +
 	"\x17ERROR_REASON_NO_CLUSTER\x10\n" +
 	"\x12\x17\n" +
 	"\x13ERROR_REASON_IN_USE\x10\v\x12\x15\n" +
@@ -761,7 +783,9 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x16ERROR_REASON_PROTECTED\x10\x14\x12\x1c\n" +
 	"\x18ERROR_REASON_NO_CAPACITY\x10\x1e\x12\x19\n" +
 	"\x15ERROR_REASON_TOO_MANY\x10\x1f\x12\x1d\n" +
-	"\x19ERROR_REASON_CATALOG_FULL\x10 \x12\x1a\n" +
+	"\x19ERROR_REASON_CATALOG_FULL\x10 \x12\x1f\n" +
+	"\x1bERROR_REASON_QUOTA_EXCEEDED\x10!\x12\x1d\n" +
+	"\x19ERROR_REASON_RATE_LIMITED\x10\"\x12\x1a\n" +
 	"\x16ERROR_REASON_NO_QUORUM\x10(\x12\x1c\n" +
 	"\x18ERROR_REASON_UNAVAILABLE\x10)\x12\x18\n" +
 	"\x14ERROR_REASON_TIMEOUT\x10*\x12\x19\n" +

@@ -76,6 +76,62 @@ func (Severity) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_event_proto_rawDescGZIP(), []int{0}
 }
 
+type AuditResult int32
+
+const (
+	AuditResult_AUDIT_RESULT_UNSPECIFIED AuditResult = 0
+	AuditResult_AUDIT_RESULT_SUCCEEDED   AuditResult = 1
+	AuditResult_AUDIT_RESULT_FAILED      AuditResult = 2
+	AuditResult_AUDIT_RESULT_DENIED      AuditResult = 3
+	// A stream, such as a console session, was opened. A second entry records its end.
+	AuditResult_AUDIT_RESULT_STARTED AuditResult = 4
+)
+
+// Enum value maps for AuditResult.
+var (
+	AuditResult_name = map[int32]string{
+		0: "AUDIT_RESULT_UNSPECIFIED",
+		1: "AUDIT_RESULT_SUCCEEDED",
+		2: "AUDIT_RESULT_FAILED",
+		3: "AUDIT_RESULT_DENIED",
+		4: "AUDIT_RESULT_STARTED",
+	}
+	AuditResult_value = map[string]int32{
+		"AUDIT_RESULT_UNSPECIFIED": 0,
+		"AUDIT_RESULT_SUCCEEDED":   1,
+		"AUDIT_RESULT_FAILED":      2,
+		"AUDIT_RESULT_DENIED":      3,
+		"AUDIT_RESULT_STARTED":     4,
+	}
+)
+
+func (x AuditResult) Enum() *AuditResult {
+	p := new(AuditResult)
+	*p = x
+	return p
+}
+
+func (x AuditResult) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AuditResult) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_event_proto_enumTypes[1].Descriptor()
+}
+
+func (AuditResult) Type() protoreflect.EnumType {
+	return &file_argon_v1_event_proto_enumTypes[1]
+}
+
+func (x AuditResult) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AuditResult.Descriptor instead.
+func (AuditResult) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_event_proto_rawDescGZIP(), []int{1}
+}
+
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// IDs sort in the order in which events were written.
@@ -89,8 +145,13 @@ type Event struct {
 	// The server that observed the event.
 	ServerId string `protobuf:"bytes,7,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// A stable identifier for scripts, such as "machine-started" or "replica-out-of-sync".
-	Reason        string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
-	Message       string `protobuf:"bytes,9,opt,name=message,proto3" json:"message,omitempty"`
+	Reason  string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	Message string `protobuf:"bytes,9,opt,name=message,proto3" json:"message,omitempty"`
+	// The project of the subject. Empty for the default project, and for subjects that belong to the
+	// cluster.
+	Project string `protobuf:"bytes,10,opt,name=project,proto3" json:"project,omitempty"`
+	// Set if kind is "audit". The action is in reason, and the name of the object is in subject_name.
+	Audit         *AuditEntry `protobuf:"bytes,11,opt,name=audit,proto3" json:"audit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -188,11 +249,124 @@ func (x *Event) GetMessage() string {
 	return ""
 }
 
+func (x *Event) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *Event) GetAudit() *AuditEntry {
+	if x != nil {
+		return x.Audit
+	}
+	return nil
+}
+
+// AuditEntry describes an API call in the audit log.
+type AuditEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the user. Empty for the admin socket, and for a failed login as an unknown user.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// How the caller authenticated, such as "session 01j...", "client laptop" or "admin socket".
+	Credential string `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
+	// The caller's IP address. Empty for the admin socket.
+	SourceAddress string `protobuf:"bytes,3,opt,name=source_address,json=sourceAddress,proto3" json:"source_address,omitempty"`
+	// The kind of the object.
+	Resource string      `protobuf:"bytes,4,opt,name=resource,proto3" json:"resource,omitempty"`
+	Result   AuditResult `protobuf:"varint,5,opt,name=result,proto3,enum=argon.v1.AuditResult" json:"result,omitempty"`
+	// The reason code of a failure, such as "not-found".
+	ErrorReason string `protobuf:"bytes,6,opt,name=error_reason,json=errorReason,proto3" json:"error_reason,omitempty"`
+	// Set if the call acted on a project and not on the cluster.
+	InProject     bool `protobuf:"varint,7,opt,name=in_project,json=inProject,proto3" json:"in_project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditEntry) Reset() {
+	*x = AuditEntry{}
+	mi := &file_argon_v1_event_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditEntry) ProtoMessage() {}
+
+func (x *AuditEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_event_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
+func (*AuditEntry) Descriptor() ([]byte, []int) {
+	return file_argon_v1_event_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AuditEntry) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetCredential() string {
+	if x != nil {
+		return x.Credential
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetSourceAddress() string {
+	if x != nil {
+		return x.SourceAddress
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetResult() AuditResult {
+	if x != nil {
+		return x.Result
+	}
+	return AuditResult_AUDIT_RESULT_UNSPECIFIED
+}
+
+func (x *AuditEntry) GetErrorReason() string {
+	if x != nil {
+		return x.ErrorReason
+	}
+	return ""
+}
+
+func (x *AuditEntry) GetInProject() bool {
+	if x != nil {
+		return x.InProject
+	}
+	return false
+}
+
 var File_argon_v1_event_proto protoreflect.FileDescriptor
 
 const file_argon_v1_event_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/event.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9c\x02\n" +
+	"\x14argon/v1/event.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe2\x02\n" +
 	"\x05Event\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12.\n" +
@@ -203,12 +377,33 @@ const file_argon_v1_event_proto_rawDesc = "" +
 	"\fsubject_name\x18\x06 \x01(\tR\vsubjectName\x12\x1b\n" +
 	"\tserver_id\x18\a \x01(\tR\bserverId\x12\x16\n" +
 	"\x06reason\x18\b \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\t \x01(\tR\amessage*a\n" +
+	"\amessage\x18\t \x01(\tR\amessage\x12\x18\n" +
+	"\aproject\x18\n" +
+	" \x01(\tR\aproject\x12*\n" +
+	"\x05audit\x18\v \x01(\v2\x14.argon.v1.AuditEntryR\x05audit\"\xf4\x01\n" +
+	"\n" +
+	"AuditEntry\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1e\n" +
+	"\n" +
+	"credential\x18\x02 \x01(\tR\n" +
+	"credential\x12%\n" +
+	"\x0esource_address\x18\x03 \x01(\tR\rsourceAddress\x12\x1a\n" +
+	"\bresource\x18\x04 \x01(\tR\bresource\x12-\n" +
+	"\x06result\x18\x05 \x01(\x0e2\x15.argon.v1.AuditResultR\x06result\x12!\n" +
+	"\ferror_reason\x18\x06 \x01(\tR\verrorReason\x12\x1d\n" +
+	"\n" +
+	"in_project\x18\a \x01(\bR\tinProject*a\n" +
 	"\bSeverity\x12\x18\n" +
 	"\x14SEVERITY_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSEVERITY_INFO\x10\x01\x12\x14\n" +
 	"\x10SEVERITY_WARNING\x10\x02\x12\x12\n" +
-	"\x0eSEVERITY_ERROR\x10\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x0eSEVERITY_ERROR\x10\x03*\x93\x01\n" +
+	"\vAuditResult\x12\x1c\n" +
+	"\x18AUDIT_RESULT_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16AUDIT_RESULT_SUCCEEDED\x10\x01\x12\x17\n" +
+	"\x13AUDIT_RESULT_FAILED\x10\x02\x12\x17\n" +
+	"\x13AUDIT_RESULT_DENIED\x10\x03\x12\x18\n" +
+	"\x14AUDIT_RESULT_STARTED\x10\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_event_proto_rawDescOnce sync.Once
@@ -222,21 +417,25 @@ func file_argon_v1_event_proto_rawDescGZIP() []byte {
 	return file_argon_v1_event_proto_rawDescData
 }
 
-var file_argon_v1_event_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_event_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_argon_v1_event_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_event_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_argon_v1_event_proto_goTypes = []any{
 	(Severity)(0),                 // 0: argon.v1.Severity
-	(*Event)(nil),                 // 1: argon.v1.Event
-	(*timestamppb.Timestamp)(nil), // 2: google.protobuf.Timestamp
+	(AuditResult)(0),              // 1: argon.v1.AuditResult
+	(*Event)(nil),                 // 2: argon.v1.Event
+	(*AuditEntry)(nil),            // 3: argon.v1.AuditEntry
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
 }
 var file_argon_v1_event_proto_depIdxs = []int32{
-	2, // 0: argon.v1.Event.time:type_name -> google.protobuf.Timestamp
+	4, // 0: argon.v1.Event.time:type_name -> google.protobuf.Timestamp
 	0, // 1: argon.v1.Event.severity:type_name -> argon.v1.Severity
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	3, // 2: argon.v1.Event.audit:type_name -> argon.v1.AuditEntry
+	1, // 3: argon.v1.AuditEntry.result:type_name -> argon.v1.AuditResult
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_event_proto_init() }
@@ -249,8 +448,8 @@ func file_argon_v1_event_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_event_proto_rawDesc), len(file_argon_v1_event_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   1,
+			NumEnums:      2,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -343,13 +343,13 @@ const file_argon_v1_event_service_proto_rawDesc = "" +
 	"\bbookmark\x18\x06 \x01(\bR\bbookmark\"T\n" +
 	"\x13WatchEventsResponse\x12%\n" +
 	"\x05event\x18\x01 \x01(\v2\x0f.argon.v1.EventR\x05event\x12\x16\n" +
-	"\x06cursor\x18\x02 \x01(\tR\x06cursor2\xc7\x01\n" +
-	"\fEventService\x12X\n" +
+	"\x06cursor\x18\x02 \x01(\tR\x06cursor2\xcf\x01\n" +
+	"\fEventService\x12\\\n" +
 	"\n" +
-	"ListEvents\x12\x1b.argon.v1.ListEventsRequest\x1a\x1c.argon.v1.ListEventsResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05event\x10\x01\x18\x01\x12]\n" +
-	"\vWatchEvents\x12\x1c.argon.v1.WatchEventsRequest\x1a\x1d.argon.v1.WatchEventsResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05event\x10\x01\x18\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"ListEvents\x12\x1b.argon.v1.ListEventsRequest\x1a\x1c.argon.v1.ListEventsResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05event\x10\x01\x18\x018\x04@\x01\x12a\n" +
+	"\vWatchEvents\x12\x1c.argon.v1.WatchEventsRequest\x1a\x1d.argon.v1.WatchEventsResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05event\x10\x01\x18\x018\x04@\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_event_service_proto_rawDescOnce sync.Once

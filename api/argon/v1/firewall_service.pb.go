@@ -668,18 +668,18 @@ const file_argon_v1_firewall_service_proto_rawDesc = "" +
 	"\x19RemoveFirewallRuleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1c\n" +
-	"\x1aRemoveFirewallRuleResponse2\xc5\x04\n" +
-	"\x0fFirewallService\x12s\n" +
-	"\x12CreateFirewallRule\x12#.argon.v1.CreateFirewallRuleRequest\x1a$.argon.v1.CreateFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bfirewall\x10\x06\x18\x01\x12p\n" +
-	"\x11ListFirewallRules\x12\".argon.v1.ListFirewallRulesRequest\x1a#.argon.v1.ListFirewallRulesResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bfirewall\x10\x01\x18\x01\x12j\n" +
-	"\x0fGetFirewallRule\x12 .argon.v1.GetFirewallRuleRequest\x1a!.argon.v1.GetFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bfirewall\x10\x01\x18\x01\x12j\n" +
-	"\x0fSetFirewallRule\x12 .argon.v1.SetFirewallRuleRequest\x1a!.argon.v1.SetFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bfirewall\x10\a\x18\x01\x12s\n" +
-	"\x12RemoveFirewallRule\x12#.argon.v1.RemoveFirewallRuleRequest\x1a$.argon.v1.RemoveFirewallRuleResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bfirewall\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x1aRemoveFirewallRuleResponse2\xd9\x04\n" +
+	"\x0fFirewallService\x12w\n" +
+	"\x12CreateFirewallRule\x12#.argon.v1.CreateFirewallRuleRequest\x1a$.argon.v1.CreateFirewallRuleResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bfirewall\x10\x06\x18\x018\x01@\x03\x12t\n" +
+	"\x11ListFirewallRules\x12\".argon.v1.ListFirewallRulesRequest\x1a#.argon.v1.ListFirewallRulesResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bfirewall\x10\x01\x18\x018\x01@\x01\x12n\n" +
+	"\x0fGetFirewallRule\x12 .argon.v1.GetFirewallRuleRequest\x1a!.argon.v1.GetFirewallRuleResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bfirewall\x10\x01\x18\x018\x01@\x01\x12n\n" +
+	"\x0fSetFirewallRule\x12 .argon.v1.SetFirewallRuleRequest\x1a!.argon.v1.SetFirewallRuleResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bfirewall\x10\a\x18\x018\x01@\x03\x12w\n" +
+	"\x12RemoveFirewallRule\x12#.argon.v1.RemoveFirewallRuleRequest\x1a$.argon.v1.RemoveFirewallRuleResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bfirewall\x10\b\x18\x018\x01@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_firewall_service_proto_rawDescOnce sync.Once

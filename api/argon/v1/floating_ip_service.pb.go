@@ -653,18 +653,18 @@ const file_argon_v1_floating_ip_service_proto_rawDesc = "" +
 	"\x17RemoveFloatingIPRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1a\n" +
-	"\x18RemoveFloatingIPResponse2\xb8\x04\n" +
-	"\x11FloatingIPService\x12p\n" +
-	"\x10CreateFloatingIP\x12!.argon.v1.CreateFloatingIPRequest\x1a\".argon.v1.CreateFloatingIPResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\vfloating-ip\x10\x06\x18\x01\x12m\n" +
-	"\x0fListFloatingIPs\x12 .argon.v1.ListFloatingIPsRequest\x1a!.argon.v1.ListFloatingIPsResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\vfloating-ip\x10\x01\x18\x01\x12g\n" +
-	"\rGetFloatingIP\x12\x1e.argon.v1.GetFloatingIPRequest\x1a\x1f.argon.v1.GetFloatingIPResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\vfloating-ip\x10\x01\x18\x01\x12g\n" +
-	"\rSetFloatingIP\x12\x1e.argon.v1.SetFloatingIPRequest\x1a\x1f.argon.v1.SetFloatingIPResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\vfloating-ip\x10\a\x18\x01\x12p\n" +
-	"\x10RemoveFloatingIP\x12!.argon.v1.RemoveFloatingIPRequest\x1a\".argon.v1.RemoveFloatingIPResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\vfloating-ip\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x18RemoveFloatingIPResponse2\xcc\x04\n" +
+	"\x11FloatingIPService\x12t\n" +
+	"\x10CreateFloatingIP\x12!.argon.v1.CreateFloatingIPRequest\x1a\".argon.v1.CreateFloatingIPResponse\"\x19\x8a\xb5\x18\x15\n" +
+	"\vfloating-ip\x10\x06\x18\x018\x01@\x03\x12q\n" +
+	"\x0fListFloatingIPs\x12 .argon.v1.ListFloatingIPsRequest\x1a!.argon.v1.ListFloatingIPsResponse\"\x19\x8a\xb5\x18\x15\n" +
+	"\vfloating-ip\x10\x01\x18\x018\x01@\x01\x12k\n" +
+	"\rGetFloatingIP\x12\x1e.argon.v1.GetFloatingIPRequest\x1a\x1f.argon.v1.GetFloatingIPResponse\"\x19\x8a\xb5\x18\x15\n" +
+	"\vfloating-ip\x10\x01\x18\x018\x01@\x01\x12k\n" +
+	"\rSetFloatingIP\x12\x1e.argon.v1.SetFloatingIPRequest\x1a\x1f.argon.v1.SetFloatingIPResponse\"\x19\x8a\xb5\x18\x15\n" +
+	"\vfloating-ip\x10\a\x18\x018\x01@\x03\x12t\n" +
+	"\x10RemoveFloatingIP\x12!.argon.v1.RemoveFloatingIPRequest\x1a\".argon.v1.RemoveFloatingIPResponse\"\x19\x8a\xb5\x18\x15\n" +
+	"\vfloating-ip\x10\b\x18\x018\x01@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_floating_ip_service_proto_rawDescOnce sync.Once

@@ -1066,19 +1066,19 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x14CheckXenBootResponse\x12*\n" +
 	"\x11lacks_grub_config\x18\x01 \x01(\bR\x0flacksGrubConfig\x12&\n" +
 	"\x0flacks_pv_kernel\x18\x02 \x01(\bR\rlacksPvKernel\x12(\n" +
-	"\x10lacks_pvh_kernel\x18\x03 \x01(\bR\x0elacksPvhKernel2\x82\x06\n" +
-	"\fImageService\x12_\n" +
-	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05image\x10\x06\x18\x01(\x010\x01\x12X\n" +
+	"\x10lacks_pvh_kernel\x18\x03 \x01(\bR\x0elacksPvhKernel2\x96\x06\n" +
+	"\fImageService\x12c\n" +
+	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05image\x10\x06\x18\x018\x01@\x03(\x010\x01\x12\\\n" +
 	"\n" +
-	"ListImages\x12\x1b.argon.v1.ListImagesRequest\x1a\x1c.argon.v1.ListImagesResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05image\x10\x01\x18\x01\x12R\n" +
-	"\bGetImage\x12\x19.argon.v1.GetImageRequest\x1a\x1a.argon.v1.GetImageResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05image\x10\x01\x18\x01\x12R\n" +
-	"\bSetImage\x12\x19.argon.v1.SetImageRequest\x1a\x1a.argon.v1.SetImageResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05image\x10\a\x18\x01\x12[\n" +
-	"\vRemoveImage\x12\x1c.argon.v1.RemoveImageRequest\x1a\x1d.argon.v1.RemoveImageResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05image\x10\b\x18\x01\x12`\n" +
+	"ListImages\x12\x1b.argon.v1.ListImagesRequest\x1a\x1c.argon.v1.ListImagesResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05image\x10\x01\x18\x018\x01@\x01\x12V\n" +
+	"\bGetImage\x12\x19.argon.v1.GetImageRequest\x1a\x1a.argon.v1.GetImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05image\x10\x01\x18\x018\x01@\x01\x12V\n" +
+	"\bSetImage\x12\x19.argon.v1.SetImageRequest\x1a\x1a.argon.v1.SetImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05image\x10\a\x18\x018\x01@\x03\x12_\n" +
+	"\vRemoveImage\x12\x1c.argon.v1.RemoveImageRequest\x1a\x1d.argon.v1.RemoveImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05image\x10\b\x18\x018\x01@\x03\x12`\n" +
 	"\n" +
 	"FetchImage\x12\x1b.argon.v1.FetchImageRequest\x1a\x1c.argon.v1.FetchImageResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\x05image\x10\x03\x18\x03 \x022\x02id0\x01\x12p\n" +

@@ -1187,7 +1187,10 @@ type Machine struct {
 	// placement, resources and lifecycle as a machine.
 	InstanceOf *InstanceOf `protobuf:"bytes,7,opt,name=instance_of,json=instanceOf,proto3" json:"instance_of,omitempty"`
 	// The kind of workload, which selects the hypervisor driver. It never changes.
-	Kind          WorkloadKind `protobuf:"varint,8,opt,name=kind,proto3,enum=argon.v1.WorkloadKind" json:"kind,omitempty"`
+	Kind WorkloadKind `protobuf:"varint,8,opt,name=kind,proto3,enum=argon.v1.WorkloadKind" json:"kind,omitempty"`
+	// Set if the machine was not created by a cluster admin. Such a machine is emulated only while
+	// its project has HOST_ACCESS_EMULATION.
+	Restricted    bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1276,6 +1279,13 @@ func (x *Machine) GetKind() WorkloadKind {
 		return x.Kind
 	}
 	return WorkloadKind_WORKLOAD_KIND_UNSPECIFIED
+}
+
+func (x *Machine) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
 }
 
 // InstanceOf identifies an instance of an app.
@@ -2226,7 +2236,10 @@ type Container struct {
 	Export *ShareExport `protobuf:"bytes,15,opt,name=export,proto3" json:"export,omitempty"`
 	// If set, the container holds a server's mount of the share in MachineSpec.shares. Only
 	// ShareService sets this field.
-	ServerMount   *ServerMount `protobuf:"bytes,16,opt,name=server_mount,json=serverMount,proto3" json:"server_mount,omitempty"`
+	ServerMount *ServerMount `protobuf:"bytes,16,opt,name=server_mount,json=serverMount,proto3" json:"server_mount,omitempty"`
+	// Linux capabilities to add to the default set, such as "NET_ADMIN". See
+	// HOST_ACCESS_CAPABILITIES.
+	Capabilities  []string `protobuf:"bytes,42,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2383,6 +2396,13 @@ func (x *Container) GetExport() *ShareExport {
 func (x *Container) GetServerMount() *ServerMount {
 	if x != nil {
 		return x.ServerMount
+	}
+	return nil
+}
+
+func (x *Container) GetCapabilities() []string {
+	if x != nil {
+		return x.Capabilities
 	}
 	return nil
 }
@@ -4211,7 +4231,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xeb\x02\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8b\x03\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12&\n" +
@@ -4224,7 +4244,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"clonedFrom\x125\n" +
 	"\vinstance_of\x18\a \x01(\v2\x14.argon.v1.InstanceOfR\n" +
 	"instanceOf\x12*\n" +
-	"\x04kind\x18\b \x01(\x0e2\x16.argon.v1.WorkloadKindR\x04kind\"\x82\x02\n" +
+	"\x04kind\x18\b \x01(\x0e2\x16.argon.v1.WorkloadKindR\x04kind\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\t \x01(\bR\n" +
+	"restricted\"\x82\x02\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -4314,7 +4337,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"hypervisor\x18\x0e \x01(\x0e2\x14.argon.v1.HypervisorR\n" +
 	"hypervisor\x12,\n" +
-	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\"\x89\x05\n" +
+	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\"\xad\x05\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -4335,7 +4358,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x0fmessaging_group\x18\r \x01(\tR\x0emessagingGroup\x12\x10\n" +
 	"\x03bus\x18\x0e \x01(\bR\x03bus\x12-\n" +
 	"\x06export\x18\x0f \x01(\v2\x15.argon.v1.ShareExportR\x06export\x128\n" +
-	"\fserver_mount\x18\x10 \x01(\v2\x15.argon.v1.ServerMountR\vserverMount\"i\n" +
+	"\fserver_mount\x18\x10 \x01(\v2\x15.argon.v1.ServerMountR\vserverMount\x12\"\n" +
+	"\fcapabilities\x18* \x03(\tR\fcapabilities\"i\n" +
 	"\tSecretRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bvariable\x18\x02 \x01(\tR\bvariable\x12\x12\n" +

@@ -3560,6 +3560,164 @@ func (x *ConvertMachineDefinitionResponse) GetDisks() []*ConvertMachineDefinitio
 	return nil
 }
 
+type MigrationTarget struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Server string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	Zone   string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
+	// Why the machine cannot migrate to this server. Empty if it can.
+	Obstacle string `protobuf:"bytes,3,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	// Set on the server that the cluster would choose.
+	Preferred     bool `protobuf:"varint,4,opt,name=preferred,proto3" json:"preferred,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MigrationTarget) Reset() {
+	*x = MigrationTarget{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MigrationTarget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MigrationTarget) ProtoMessage() {}
+
+func (x *MigrationTarget) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MigrationTarget.ProtoReflect.Descriptor instead.
+func (*MigrationTarget) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *MigrationTarget) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *MigrationTarget) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *MigrationTarget) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
+func (x *MigrationTarget) GetPreferred() bool {
+	if x != nil {
+		return x.Preferred
+	}
+	return false
+}
+
+type ListMigrationTargetsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListMigrationTargetsRequest) Reset() {
+	*x = ListMigrationTargetsRequest{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListMigrationTargetsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListMigrationTargetsRequest) ProtoMessage() {}
+
+func (x *ListMigrationTargetsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListMigrationTargetsRequest.ProtoReflect.Descriptor instead.
+func (*ListMigrationTargetsRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *ListMigrationTargetsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type ListMigrationTargetsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Targets       []*MigrationTarget     `protobuf:"bytes,1,rep,name=targets,proto3" json:"targets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListMigrationTargetsResponse) Reset() {
+	*x = ListMigrationTargetsResponse{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListMigrationTargetsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListMigrationTargetsResponse) ProtoMessage() {}
+
+func (x *ListMigrationTargetsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListMigrationTargetsResponse.ProtoReflect.Descriptor instead.
+func (*ListMigrationTargetsResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *ListMigrationTargetsResponse) GetTargets() []*MigrationTarget {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
+
 type ImportMachineRequest_File struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See ImportImageRequest.Header.
@@ -3575,7 +3733,7 @@ type ImportMachineRequest_File struct {
 
 func (x *ImportMachineRequest_File) Reset() {
 	*x = ImportMachineRequest_File{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3745,7 @@ func (x *ImportMachineRequest_File) String() string {
 func (*ImportMachineRequest_File) ProtoMessage() {}
 
 func (x *ImportMachineRequest_File) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3649,7 +3807,7 @@ type ConvertMachineDefinitionResponse_Disk struct {
 
 func (x *ConvertMachineDefinitionResponse_Disk) Reset() {
 	*x = ConvertMachineDefinitionResponse_Disk{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3661,7 +3819,7 @@ func (x *ConvertMachineDefinitionResponse_Disk) String() string {
 func (*ConvertMachineDefinitionResponse_Disk) ProtoMessage() {}
 
 func (x *ConvertMachineDefinitionResponse_Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3979,73 +4137,84 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x03raw\x18\x02 \x01(\bR\x03raw\x12%\n" +
 	"\x0ebacking_source\x18\x03 \x01(\tR\rbackingSource\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes*\xc5\x01\n" +
+	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\"w\n" +
+	"\x0fMigrationTarget\x12\x16\n" +
+	"\x06server\x18\x01 \x01(\tR\x06server\x12\x12\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x1a\n" +
+	"\bobstacle\x18\x03 \x01(\tR\bobstacle\x12\x1c\n" +
+	"\tpreferred\x18\x04 \x01(\bR\tpreferred\"1\n" +
+	"\x1bListMigrationTargetsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"S\n" +
+	"\x1cListMigrationTargetsResponse\x123\n" +
+	"\atargets\x18\x01 \x03(\v2\x19.argon.v1.MigrationTargetR\atargets*\xc5\x01\n" +
 	"\x10DefinitionFormat\x12!\n" +
 	"\x1dDEFINITION_FORMAT_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19DEFINITION_FORMAT_PROXMOX\x10\x01\x12\x1d\n" +
 	"\x19DEFINITION_FORMAT_LIBVIRT\x10\x02\x12\x1b\n" +
 	"\x17DEFINITION_FORMAT_INCUS\x10\x03\x12\x18\n" +
 	"\x14DEFINITION_FORMAT_XL\x10\x04\x12\x19\n" +
-	"\x15DEFINITION_FORMAT_XVA\x10\x052\xd5\x15\n" +
-	"\x0eMachineService\x12c\n" +
-	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x06\x18\x01\x12b\n" +
-	"\fListMachines\x12\x1d.argon.v1.ListMachinesRequest\x1a\x1e.argon.v1.ListMachinesResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\amachine\x10\x01\x18\x01 \x01\x12b\n" +
+	"\x15DEFINITION_FORMAT_XVA\x10\x052\xbf\x17\n" +
+	"\x0eMachineService\x12g\n" +
+	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x06\x18\x018\x01@\x03\x12f\n" +
+	"\fListMachines\x12\x1d.argon.v1.ListMachinesRequest\x1a\x1e.argon.v1.ListMachinesResponse\"\x17\x8a\xb5\x18\x13\n" +
+	"\amachine\x10\x01\x18\x01 \x018\x01@\x01\x12f\n" +
 	"\n" +
-	"GetMachine\x12\x1b.argon.v1.GetMachineRequest\x1a\x1c.argon.v1.GetMachineResponse\"\x19\x8a\xb5\x18\x15\n" +
-	"\amachine\x10\x01\x18\x01 \x02*\x04name\x12b\n" +
-	"\fWatchMachine\x12\x1d.argon.v1.WatchMachineRequest\x1a\x1e.argon.v1.WatchMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x01\x18\x010\x01\x12`\n" +
-	"\fStartMachine\x12\x1d.argon.v1.StartMachineRequest\x1a\x1e.argon.v1.StartMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12]\n" +
-	"\vStopMachine\x12\x1c.argon.v1.StopMachineRequest\x1a\x1d.argon.v1.StopMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12c\n" +
-	"\rRemoveMachine\x12\x1e.argon.v1.RemoveMachineRequest\x1a\x1f.argon.v1.RemoveMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\b\x18\x01\x12f\n" +
-	"\x0eMigrateMachine\x12\x1f.argon.v1.MigrateMachineRequest\x1a .argon.v1.MigrateMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12i\n" +
-	"\x0fCancelMigration\x12 .argon.v1.CancelMigrationRequest\x1a!.argon.v1.CancelMigrationResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12`\n" +
-	"\fSetCloudInit\x12\x1d.argon.v1.SetCloudInitRequest\x1a\x1e.argon.v1.SetCloudInitResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\a\x18\x01\x12Z\n" +
+	"GetMachine\x12\x1b.argon.v1.GetMachineRequest\x1a\x1c.argon.v1.GetMachineResponse\"\x1d\x8a\xb5\x18\x19\n" +
+	"\amachine\x10\x01\x18\x01 \x028\x01@\x01*\x04name\x12f\n" +
+	"\fWatchMachine\x12\x1d.argon.v1.WatchMachineRequest\x1a\x1e.argon.v1.WatchMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x01\x18\x018\x01@\x010\x01\x12d\n" +
+	"\fStartMachine\x12\x1d.argon.v1.StartMachineRequest\x1a\x1e.argon.v1.StartMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12a\n" +
+	"\vStopMachine\x12\x1c.argon.v1.StopMachineRequest\x1a\x1d.argon.v1.StopMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12g\n" +
+	"\rRemoveMachine\x12\x1e.argon.v1.RemoveMachineRequest\x1a\x1f.argon.v1.RemoveMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\b\x18\x018\x01@\x03\x12j\n" +
+	"\x0eMigrateMachine\x12\x1f.argon.v1.MigrateMachineRequest\x1a .argon.v1.MigrateMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12m\n" +
+	"\x0fCancelMigration\x12 .argon.v1.CancelMigrationRequest\x1a!.argon.v1.CancelMigrationResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12d\n" +
+	"\fSetCloudInit\x12\x1d.argon.v1.SetCloudInitRequest\x1a\x1e.argon.v1.SetCloudInitResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\a\x18\x018\x01@\x03\x12^\n" +
 	"\n" +
-	"SetMachine\x12\x1b.argon.v1.SetMachineRequest\x1a\x1c.argon.v1.SetMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\a\x18\x01\x12`\n" +
-	"\fResetMachine\x12\x1d.argon.v1.ResetMachineRequest\x1a\x1e.argon.v1.ResetMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12f\n" +
-	"\x0eRestartMachine\x12\x1f.argon.v1.RestartMachineRequest\x1a .argon.v1.RestartMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12]\n" +
-	"\vCopyMachine\x12\x1c.argon.v1.CopyMachineRequest\x1a\x1d.argon.v1.CopyMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x06\x18\x01\x12r\n" +
-	"\x11CheckpointMachine\x12\".argon.v1.CheckpointMachineRequest\x1a#.argon.v1.CheckpointMachineResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"SetMachine\x12\x1b.argon.v1.SetMachineRequest\x1a\x1c.argon.v1.SetMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\a\x18\x018\x01@\x03\x12d\n" +
+	"\fResetMachine\x12\x1d.argon.v1.ResetMachineRequest\x1a\x1e.argon.v1.ResetMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12j\n" +
+	"\x0eRestartMachine\x12\x1f.argon.v1.RestartMachineRequest\x1a .argon.v1.RestartMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12a\n" +
+	"\vCopyMachine\x12\x1c.argon.v1.CopyMachineRequest\x1a\x1d.argon.v1.CopyMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x06\x18\x018\x01@\x03\x12v\n" +
+	"\x11CheckpointMachine\x12\".argon.v1.CheckpointMachineRequest\x1a#.argon.v1.CheckpointMachineResponse\"\x18\x8a\xb5\x18\x14\n" +
 	"\n" +
-	"checkpoint\x10\x06\x18\x01\x12f\n" +
-	"\x0eSuspendMachine\x12\x1f.argon.v1.SuspendMachineRequest\x1a .argon.v1.SuspendMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12c\n" +
-	"\rResumeMachine\x12\x1e.argon.v1.ResumeMachineRequest\x1a\x1f.argon.v1.ResumeMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x01\x12`\n" +
-	"\fCloneMachine\x12\x1d.argon.v1.CloneMachineRequest\x1a\x1e.argon.v1.CloneMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x06\x18\x01\x12U\n" +
-	"\aConsole\x12\x18.argon.v1.ConsoleRequest\x1a\x19.argon.v1.ConsoleResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x04\x18\x01(\x010\x01\x12f\n" +
-	"\x0eReadConsoleLog\x12\x1f.argon.v1.ReadConsoleLogRequest\x1a .argon.v1.ReadConsoleLogResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x02\x18\x01\x12U\n" +
-	"\aDisplay\x12\x18.argon.v1.DisplayRequest\x1a\x19.argon.v1.DisplayResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x04\x18\x01(\x010\x01\x12\\\n" +
+	"checkpoint\x10\x06\x18\x018\x01@\x03\x12j\n" +
+	"\x0eSuspendMachine\x12\x1f.argon.v1.SuspendMachineRequest\x1a .argon.v1.SuspendMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12g\n" +
+	"\rResumeMachine\x12\x1e.argon.v1.ResumeMachineRequest\x1a\x1f.argon.v1.ResumeMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12d\n" +
+	"\fCloneMachine\x12\x1d.argon.v1.CloneMachineRequest\x1a\x1e.argon.v1.CloneMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x06\x18\x018\x01@\x03\x12Y\n" +
+	"\aConsole\x12\x18.argon.v1.ConsoleRequest\x1a\x19.argon.v1.ConsoleResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x04\x18\x018\x01@\x02(\x010\x01\x12j\n" +
+	"\x0eReadConsoleLog\x12\x1f.argon.v1.ReadConsoleLogRequest\x1a .argon.v1.ReadConsoleLogResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x02\x18\x018\x01@\x02\x12Y\n" +
+	"\aDisplay\x12\x18.argon.v1.DisplayRequest\x1a\x19.argon.v1.DisplayResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x04\x18\x018\x01@\x02(\x010\x01\x12`\n" +
 	"\n" +
-	"Screenshot\x12\x1b.argon.v1.ScreenshotRequest\x1a\x1c.argon.v1.ScreenshotResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x03\x18\x010\x01\x12h\n" +
-	"\x0eQuiesceMachine\x12\x1f.argon.v1.QuiesceMachineRequest\x1a .argon.v1.QuiesceMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x05\x18\x010\x01\x12g\n" +
-	"\rImportMachine\x12\x1e.argon.v1.ImportMachineRequest\x1a\x1f.argon.v1.ImportMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x06\x18\x01(\x010\x01\x12e\n" +
-	"\rExportMachine\x12\x1e.argon.v1.ExportMachineRequest\x1a\x1f.argon.v1.ExportMachineResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x03\x18\x010\x01\x12z\n" +
-	"\x14CreateMachineFromUrl\x12%.argon.v1.CreateMachineFromUrlRequest\x1a&.argon.v1.CreateMachineFromUrlResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x06\x18\x010\x01\x12\x84\x01\n" +
-	"\x18ConvertMachineDefinition\x12).argon.v1.ConvertMachineDefinitionRequest\x1a*.argon.v1.ConvertMachineDefinitionResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\amachine\x10\x01\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"Screenshot\x12\x1b.argon.v1.ScreenshotRequest\x1a\x1c.argon.v1.ScreenshotResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x03\x18\x018\x01@\x020\x01\x12l\n" +
+	"\x0eQuiesceMachine\x12\x1f.argon.v1.QuiesceMachineRequest\x1a .argon.v1.QuiesceMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x020\x01\x12k\n" +
+	"\rImportMachine\x12\x1e.argon.v1.ImportMachineRequest\x1a\x1f.argon.v1.ImportMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x06\x18\x018\x01@\x03(\x010\x01\x12i\n" +
+	"\rExportMachine\x12\x1e.argon.v1.ExportMachineRequest\x1a\x1f.argon.v1.ExportMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x03\x18\x018\x01@\x030\x01\x12~\n" +
+	"\x14CreateMachineFromUrl\x12%.argon.v1.CreateMachineFromUrlRequest\x1a&.argon.v1.CreateMachineFromUrlResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x06\x18\x018\x01@\x030\x01\x12\x88\x01\n" +
+	"\x18ConvertMachineDefinition\x12).argon.v1.ConvertMachineDefinitionRequest\x1a*.argon.v1.ConvertMachineDefinitionResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x01\x18\x018\x01@\x03\x12|\n" +
+	"\x14ListMigrationTargets\x12%.argon.v1.ListMigrationTargetsRequest\x1a&.argon.v1.ListMigrationTargetsResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x01\x18\x018\x01@\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_machine_service_proto_rawDescOnce sync.Once
@@ -4060,7 +4229,7 @@ func file_argon_v1_machine_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_argon_v1_machine_service_proto_goTypes = []any{
 	(DefinitionFormat)(0),                         // 0: argon.v1.DefinitionFormat
 	(*MachineView)(nil),                           // 1: argon.v1.MachineView
@@ -4119,130 +4288,136 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*CreateMachineFromUrlResponse)(nil),          // 54: argon.v1.CreateMachineFromUrlResponse
 	(*ConvertMachineDefinitionRequest)(nil),       // 55: argon.v1.ConvertMachineDefinitionRequest
 	(*ConvertMachineDefinitionResponse)(nil),      // 56: argon.v1.ConvertMachineDefinitionResponse
-	nil,                                           // 57: argon.v1.CreateMachineRequest.LabelsEntry
-	nil,                                           // 58: argon.v1.ListMachinesRequest.LabelsEntry
-	nil,                                           // 59: argon.v1.SetMachineRequest.LabelsEntry
-	(*ImportMachineRequest_File)(nil),             // 60: argon.v1.ImportMachineRequest.File
-	(*ConvertMachineDefinitionResponse_Disk)(nil), // 61: argon.v1.ConvertMachineDefinitionResponse.Disk
-	(*Machine)(nil),                               // 62: argon.v1.Machine
-	(*Hint)(nil),                                  // 63: argon.v1.Hint
-	(*MachineSpec)(nil),                           // 64: argon.v1.MachineSpec
-	(*AppVolume)(nil),                             // 65: argon.v1.AppVolume
-	(*Storage)(nil),                               // 66: argon.v1.Storage
-	(MachineState)(0),                             // 67: argon.v1.MachineState
-	(BootFrom)(0),                                 // 68: argon.v1.BootFrom
-	(*fieldmaskpb.FieldMask)(nil),                 // 69: google.protobuf.FieldMask
-	(*PublishedPort)(nil),                         // 70: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),                      // 71: argon.v1.NetworkInterface
-	(*CheckpointView)(nil),                        // 72: argon.v1.CheckpointView
-	(*durationpb.Duration)(nil),                   // 73: google.protobuf.Duration
-	(*CloudInit)(nil),                             // 74: argon.v1.CloudInit
+	(*MigrationTarget)(nil),                       // 57: argon.v1.MigrationTarget
+	(*ListMigrationTargetsRequest)(nil),           // 58: argon.v1.ListMigrationTargetsRequest
+	(*ListMigrationTargetsResponse)(nil),          // 59: argon.v1.ListMigrationTargetsResponse
+	nil,                                           // 60: argon.v1.CreateMachineRequest.LabelsEntry
+	nil,                                           // 61: argon.v1.ListMachinesRequest.LabelsEntry
+	nil,                                           // 62: argon.v1.SetMachineRequest.LabelsEntry
+	(*ImportMachineRequest_File)(nil),             // 63: argon.v1.ImportMachineRequest.File
+	(*ConvertMachineDefinitionResponse_Disk)(nil), // 64: argon.v1.ConvertMachineDefinitionResponse.Disk
+	(*Machine)(nil),                               // 65: argon.v1.Machine
+	(*Hint)(nil),                                  // 66: argon.v1.Hint
+	(*MachineSpec)(nil),                           // 67: argon.v1.MachineSpec
+	(*AppVolume)(nil),                             // 68: argon.v1.AppVolume
+	(*Storage)(nil),                               // 69: argon.v1.Storage
+	(MachineState)(0),                             // 70: argon.v1.MachineState
+	(BootFrom)(0),                                 // 71: argon.v1.BootFrom
+	(*fieldmaskpb.FieldMask)(nil),                 // 72: google.protobuf.FieldMask
+	(*PublishedPort)(nil),                         // 73: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),                      // 74: argon.v1.NetworkInterface
+	(*CheckpointView)(nil),                        // 75: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),                   // 76: google.protobuf.Duration
+	(*CloudInit)(nil),                             // 77: argon.v1.CloudInit
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
-	62, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
-	63, // 1: argon.v1.MachineView.hints:type_name -> argon.v1.Hint
-	64, // 2: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	57, // 3: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
-	65, // 4: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
-	66, // 5: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
+	65, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
+	66, // 1: argon.v1.MachineView.hints:type_name -> argon.v1.Hint
+	67, // 2: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	60, // 3: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
+	68, // 4: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
+	69, // 5: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
 	1,  // 6: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
-	67, // 7: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
-	58, // 8: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
+	70, // 7: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
+	61, // 8: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
 	1,  // 9: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
 	1,  // 10: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 11: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
-	68, // 12: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
+	71, // 12: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
 	1,  // 13: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 14: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 15: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 16: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 17: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
-	63, // 18: argon.v1.CopyMachineResponse.hints:type_name -> argon.v1.Hint
-	64, // 19: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	69, // 20: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
-	70, // 21: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
-	59, // 22: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
-	71, // 23: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
+	66, // 18: argon.v1.CopyMachineResponse.hints:type_name -> argon.v1.Hint
+	67, // 19: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	72, // 20: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
+	73, // 21: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
+	62, // 22: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
+	74, // 23: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
 	52, // 24: argon.v1.SetMachineRequest.create_disks:type_name -> argon.v1.NewDisk
 	1,  // 25: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
-	72, // 26: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
+	75, // 26: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
 	1,  // 27: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 28: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 29: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
-	73, // 30: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
+	76, // 30: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
 	1,  // 31: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 32: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	74, // 33: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
+	77, // 33: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
 	1,  // 34: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
 	2,  // 35: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	60, // 36: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
+	63, // 36: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
 	1,  // 37: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
-	63, // 38: argon.v1.ImportMachineResponse.hints:type_name -> argon.v1.Hint
-	66, // 39: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
+	66, // 38: argon.v1.ImportMachineResponse.hints:type_name -> argon.v1.Hint
+	69, // 39: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
 	2,  // 40: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.CreateMachineRequest
 	3,  // 41: argon.v1.CreateMachineFromUrlResponse.result:type_name -> argon.v1.CreateMachineResponse
 	0,  // 42: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
-	64, // 43: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
-	61, // 44: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
-	2,  // 45: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
-	4,  // 46: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
-	6,  // 47: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
-	8,  // 48: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
-	10, // 49: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
-	12, // 50: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
-	14, // 51: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
-	32, // 52: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
-	34, // 53: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	36, // 54: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
-	22, // 55: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
-	16, // 56: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
-	18, // 57: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
-	20, // 58: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
-	24, // 59: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
-	26, // 60: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
-	28, // 61: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
-	30, // 62: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
-	40, // 63: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	38, // 64: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	42, // 65: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	44, // 66: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	46, // 67: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	48, // 68: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	50, // 69: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	53, // 70: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
-	55, // 71: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
-	3,  // 72: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
-	5,  // 73: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
-	7,  // 74: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
-	9,  // 75: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
-	11, // 76: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	13, // 77: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	15, // 78: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
-	33, // 79: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	35, // 80: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	37, // 81: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
-	23, // 82: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
-	17, // 83: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	19, // 84: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	21, // 85: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	25, // 86: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	27, // 87: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	29, // 88: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	31, // 89: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	41, // 90: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	39, // 91: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	43, // 92: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	45, // 93: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	47, // 94: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	49, // 95: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	51, // 96: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	54, // 97: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
-	56, // 98: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
-	72, // [72:99] is the sub-list for method output_type
-	45, // [45:72] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	67, // 43: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
+	64, // 44: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
+	57, // 45: argon.v1.ListMigrationTargetsResponse.targets:type_name -> argon.v1.MigrationTarget
+	2,  // 46: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
+	4,  // 47: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
+	6,  // 48: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
+	8,  // 49: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
+	10, // 50: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
+	12, // 51: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
+	14, // 52: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
+	32, // 53: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
+	34, // 54: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
+	36, // 55: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
+	22, // 56: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
+	16, // 57: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
+	18, // 58: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
+	20, // 59: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
+	24, // 60: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
+	26, // 61: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
+	28, // 62: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
+	30, // 63: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
+	40, // 64: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
+	38, // 65: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	42, // 66: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	44, // 67: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	46, // 68: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	48, // 69: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	50, // 70: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	53, // 71: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
+	55, // 72: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
+	58, // 73: argon.v1.MachineService.ListMigrationTargets:input_type -> argon.v1.ListMigrationTargetsRequest
+	3,  // 74: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
+	5,  // 75: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
+	7,  // 76: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
+	9,  // 77: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
+	11, // 78: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	13, // 79: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	15, // 80: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
+	33, // 81: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	35, // 82: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	37, // 83: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
+	23, // 84: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
+	17, // 85: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	19, // 86: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	21, // 87: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	25, // 88: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	27, // 89: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	29, // 90: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	31, // 91: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	41, // 92: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	39, // 93: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	43, // 94: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	45, // 95: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	47, // 96: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	49, // 97: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	51, // 98: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	54, // 99: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
+	56, // 100: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
+	59, // 101: argon.v1.MachineService.ListMigrationTargets:output_type -> argon.v1.ListMigrationTargetsResponse
+	74, // [74:102] is the sub-list for method output_type
+	46, // [46:74] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_service_proto_init() }
@@ -4269,7 +4444,7 @@ func file_argon_v1_machine_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_service_proto_rawDesc), len(file_argon_v1_machine_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   61,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

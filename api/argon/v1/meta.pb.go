@@ -31,7 +31,7 @@ type Meta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A ULID, which is never reused.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Unique among the records of one kind: 1 to 63 characters from a-z, 0-9 and '-'.
+	// Unique among the records of one kind in a project: 1 to 63 characters from a-z, 0-9 and '-'.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The record's catalog revision when it was read. Not stored.
 	Revision int64                  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -49,8 +49,11 @@ type Meta struct {
 	// record, such as the source of a clone, and no user has set it since. Inherited labels are
 	// ignored when a label selector chooses the resources to prune.
 	InheritedLabels []string `protobuf:"bytes,9,rep,name=inherited_labels,json=inheritedLabels,proto3" json:"inherited_labels,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The project that owns the record. Empty for the default project, and for records that belong to
+	// the cluster. It never changes.
+	Project       string `protobuf:"bytes,10,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
@@ -146,10 +149,17 @@ func (x *Meta) GetInheritedLabels() []string {
 	return nil
 }
 
+func (x *Meta) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
 // Change records who changed a record.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "client alice", or "server s1" for a caller on that server's local socket.
+	// "user alice", or "server s1" for a caller on that server's local socket.
 	By   string                 `protobuf:"bytes,1,opt,name=by,proto3" json:"by,omitempty"`
 	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	// The record's revision before the change. A client that read this or an earlier revision has not
@@ -356,7 +366,7 @@ var File_argon_v1_meta_proto protoreflect.FileDescriptor
 
 const file_argon_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x03\n" +
+	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbf\x03\n" +
 	"\x04Meta\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -367,7 +377,9 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"\vlast_change\x18\a \x01(\v2\x10.argon.v1.ChangeR\n" +
 	"lastChange\x12/\n" +
 	"\x13deletion_protection\x18\b \x01(\bR\x12deletionProtection\x12)\n" +
-	"\x10inherited_labels\x18\t \x03(\tR\x0finheritedLabels\x1a9\n" +
+	"\x10inherited_labels\x18\t \x03(\tR\x0finheritedLabels\x12\x18\n" +
+	"\aproject\x18\n" +
+	" \x01(\tR\aproject\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +

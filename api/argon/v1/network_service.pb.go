@@ -894,22 +894,22 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\x04hops\x18\x01 \x03(\tR\x04hops\x12\x1f\n" +
 	"\vdrop_reason\x18\x02 \x01(\tR\n" +
 	"dropReason\x12$\n" +
-	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints2\xd6\x04\n" +
-	"\x0eNetworkService\x12c\n" +
-	"\rCreateNetwork\x12\x1e.argon.v1.CreateNetworkRequest\x1a\x1f.argon.v1.CreateNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\anetwork\x10\x06\x18\x01\x12`\n" +
-	"\fListNetworks\x12\x1d.argon.v1.ListNetworksRequest\x1a\x1e.argon.v1.ListNetworksResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\anetwork\x10\x01\x18\x01\x12Z\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints2\xee\x04\n" +
+	"\x0eNetworkService\x12g\n" +
+	"\rCreateNetwork\x12\x1e.argon.v1.CreateNetworkRequest\x1a\x1f.argon.v1.CreateNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\anetwork\x10\x06\x18\x018\x01@\x03\x12d\n" +
+	"\fListNetworks\x12\x1d.argon.v1.ListNetworksRequest\x1a\x1e.argon.v1.ListNetworksResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\anetwork\x10\x01\x18\x018\x01@\x01\x12^\n" +
 	"\n" +
-	"GetNetwork\x12\x1b.argon.v1.GetNetworkRequest\x1a\x1c.argon.v1.GetNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\anetwork\x10\x01\x18\x01\x12Z\n" +
+	"GetNetwork\x12\x1b.argon.v1.GetNetworkRequest\x1a\x1c.argon.v1.GetNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\anetwork\x10\x01\x18\x018\x01@\x01\x12^\n" +
 	"\n" +
-	"SetNetwork\x12\x1b.argon.v1.SetNetworkRequest\x1a\x1c.argon.v1.SetNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\anetwork\x10\a\x18\x01\x12c\n" +
-	"\rRemoveNetwork\x12\x1e.argon.v1.RemoveNetworkRequest\x1a\x1f.argon.v1.RemoveNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\anetwork\x10\b\x18\x01\x12`\n" +
-	"\fTraceNetwork\x12\x1d.argon.v1.TraceNetworkRequest\x1a\x1e.argon.v1.TraceNetworkResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\anetwork\x10\x01\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"SetNetwork\x12\x1b.argon.v1.SetNetworkRequest\x1a\x1c.argon.v1.SetNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\anetwork\x10\a\x18\x018\x01@\x03\x12g\n" +
+	"\rRemoveNetwork\x12\x1e.argon.v1.RemoveNetworkRequest\x1a\x1f.argon.v1.RemoveNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\anetwork\x10\b\x18\x018\x01@\x03\x12d\n" +
+	"\fTraceNetwork\x12\x1d.argon.v1.TraceNetworkRequest\x1a\x1e.argon.v1.TraceNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\anetwork\x10\x01\x18\x018\x01@\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_network_service_proto_rawDescOnce sync.Once

@@ -213,6 +213,134 @@ func (ConfinedAccess) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_permission_proto_rawDescGZIP(), []int{2}
 }
 
+// AccessScope specifies where a caller needs a role. A cluster-wide role applies in every project.
+type AccessScope int32
+
+const (
+	AccessScope_ACCESS_SCOPE_UNSPECIFIED AccessScope = 0
+	// The caller needs the role in the project that the Argon-Project header names, or in the default
+	// project if there is no header.
+	AccessScope_ACCESS_SCOPE_PROJECT AccessScope = 1
+	// The caller needs the role for the whole cluster. The RPC does not act on a project.
+	AccessScope_ACCESS_SCOPE_CLUSTER AccessScope = 2
+	// The RPC acts on an object of a project, but exposes a server to it. The caller needs the role
+	// for the whole cluster.
+	AccessScope_ACCESS_SCOPE_HOST AccessScope = 3
+	// The caller needs the role in at least one project. The handler checks the projects in the
+	// request and filters the response.
+	AccessScope_ACCESS_SCOPE_ANY_PROJECT AccessScope = 4
+	// Any logged-in user may call the RPC. The handler restricts the call to the caller's own account
+	// unless the caller is a cluster admin.
+	AccessScope_ACCESS_SCOPE_SELF AccessScope = 5
+)
+
+// Enum value maps for AccessScope.
+var (
+	AccessScope_name = map[int32]string{
+		0: "ACCESS_SCOPE_UNSPECIFIED",
+		1: "ACCESS_SCOPE_PROJECT",
+		2: "ACCESS_SCOPE_CLUSTER",
+		3: "ACCESS_SCOPE_HOST",
+		4: "ACCESS_SCOPE_ANY_PROJECT",
+		5: "ACCESS_SCOPE_SELF",
+	}
+	AccessScope_value = map[string]int32{
+		"ACCESS_SCOPE_UNSPECIFIED": 0,
+		"ACCESS_SCOPE_PROJECT":     1,
+		"ACCESS_SCOPE_CLUSTER":     2,
+		"ACCESS_SCOPE_HOST":        3,
+		"ACCESS_SCOPE_ANY_PROJECT": 4,
+		"ACCESS_SCOPE_SELF":        5,
+	}
+)
+
+func (x AccessScope) Enum() *AccessScope {
+	p := new(AccessScope)
+	*p = x
+	return p
+}
+
+func (x AccessScope) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AccessScope) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_permission_proto_enumTypes[3].Descriptor()
+}
+
+func (AccessScope) Type() protoreflect.EnumType {
+	return &file_argon_v1_permission_proto_enumTypes[3]
+}
+
+func (x AccessScope) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AccessScope.Descriptor instead.
+func (AccessScope) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_permission_proto_rawDescGZIP(), []int{3}
+}
+
+// AccessRole is a set of permissions. Each role includes the roles before it.
+type AccessRole int32
+
+const (
+	AccessRole_ACCESS_ROLE_UNSPECIFIED AccessRole = 0
+	// Reads configuration, status, events and metrics.
+	AccessRole_ACCESS_ROLE_VIEWER AccessRole = 1
+	// Starts, stops and migrates workloads, opens consoles and reads logs.
+	AccessRole_ACCESS_ROLE_OPERATOR AccessRole = 2
+	// Creates, changes and removes objects, runs commands in apps, and exports data.
+	AccessRole_ACCESS_ROLE_EDITOR AccessRole = 3
+	// Grants roles and reads the audit log. A cluster admin may do everything.
+	AccessRole_ACCESS_ROLE_ADMIN AccessRole = 4
+)
+
+// Enum value maps for AccessRole.
+var (
+	AccessRole_name = map[int32]string{
+		0: "ACCESS_ROLE_UNSPECIFIED",
+		1: "ACCESS_ROLE_VIEWER",
+		2: "ACCESS_ROLE_OPERATOR",
+		3: "ACCESS_ROLE_EDITOR",
+		4: "ACCESS_ROLE_ADMIN",
+	}
+	AccessRole_value = map[string]int32{
+		"ACCESS_ROLE_UNSPECIFIED": 0,
+		"ACCESS_ROLE_VIEWER":      1,
+		"ACCESS_ROLE_OPERATOR":    2,
+		"ACCESS_ROLE_EDITOR":      3,
+		"ACCESS_ROLE_ADMIN":       4,
+	}
+)
+
+func (x AccessRole) Enum() *AccessRole {
+	p := new(AccessRole)
+	*p = x
+	return p
+}
+
+func (x AccessRole) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AccessRole) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_permission_proto_enumTypes[4].Descriptor()
+}
+
+func (AccessRole) Type() protoreflect.EnumType {
+	return &file_argon_v1_permission_proto_enumTypes[4]
+}
+
+func (x AccessRole) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AccessRole.Descriptor instead.
+func (AccessRole) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_permission_proto_rawDescGZIP(), []int{4}
+}
+
 // Permission describes what an RPC does and who may call it. The resource, the verb and
 // the audience are required.
 type Permission struct {
@@ -232,7 +360,11 @@ type Permission struct {
 	//
 	//	*Permission_NameField
 	//	*Permission_IdField
-	Object        isPermission_Object `protobuf_oneof:"object"`
+	Object isPermission_Object `protobuf_oneof:"object"`
+	// Where a user needs the role. Required if the audience is AUDIENCE_USERS.
+	Scope AccessScope `protobuf:"varint,7,opt,name=scope,proto3,enum=argon.v1.AccessScope" json:"scope,omitempty"`
+	// The lowest role that may call the RPC. Required unless the scope is ACCESS_SCOPE_SELF.
+	Role          AccessRole `protobuf:"varint,8,opt,name=role,proto3,enum=argon.v1.AccessRole" json:"role,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -320,6 +452,20 @@ func (x *Permission) GetIdField() string {
 	return ""
 }
 
+func (x *Permission) GetScope() AccessScope {
+	if x != nil {
+		return x.Scope
+	}
+	return AccessScope_ACCESS_SCOPE_UNSPECIFIED
+}
+
+func (x *Permission) GetRole() AccessRole {
+	if x != nil {
+		return x.Role
+	}
+	return AccessRole_ACCESS_ROLE_UNSPECIFIED
+}
+
 type isPermission_Object interface {
 	isPermission_Object()
 }
@@ -359,7 +505,7 @@ var File_argon_v1_permission_proto protoreflect.FileDescriptor
 
 const file_argon_v1_permission_proto_rawDesc = "" +
 	"\n" +
-	"\x19argon/v1/permission.proto\x12\bargon.v1\x1a google/protobuf/descriptor.proto\"\xfa\x01\n" +
+	"\x19argon/v1/permission.proto\x12\bargon.v1\x1a google/protobuf/descriptor.proto\"\xd1\x02\n" +
 	"\n" +
 	"Permission\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\tR\bresource\x12\"\n" +
@@ -368,7 +514,9 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"\bconfined\x18\x04 \x01(\x0e2\x18.argon.v1.ConfinedAccessR\bconfined\x12\x1f\n" +
 	"\n" +
 	"name_field\x18\x05 \x01(\tH\x00R\tnameField\x12\x1b\n" +
-	"\bid_field\x18\x06 \x01(\tH\x00R\aidFieldB\b\n" +
+	"\bid_field\x18\x06 \x01(\tH\x00R\aidField\x12+\n" +
+	"\x05scope\x18\a \x01(\x0e2\x15.argon.v1.AccessScopeR\x05scope\x12(\n" +
+	"\x04role\x18\b \x01(\x0e2\x14.argon.v1.AccessRoleR\x04roleB\b\n" +
 	"\x06object*\xaa\x01\n" +
 	"\x04Verb\x12\x14\n" +
 	"\x10VERB_UNSPECIFIED\x10\x00\x12\r\n" +
@@ -389,7 +537,21 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"\x0eConfinedAccess\x12\x1f\n" +
 	"\x1bCONFINED_ACCESS_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18CONFINED_ACCESS_FILTERED\x10\x01\x12\x1c\n" +
-	"\x18CONFINED_ACCESS_ASSIGNED\x10\x02:V\n" +
+	"\x18CONFINED_ACCESS_ASSIGNED\x10\x02*\xab\x01\n" +
+	"\vAccessScope\x12\x1c\n" +
+	"\x18ACCESS_SCOPE_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14ACCESS_SCOPE_PROJECT\x10\x01\x12\x18\n" +
+	"\x14ACCESS_SCOPE_CLUSTER\x10\x02\x12\x15\n" +
+	"\x11ACCESS_SCOPE_HOST\x10\x03\x12\x1c\n" +
+	"\x18ACCESS_SCOPE_ANY_PROJECT\x10\x04\x12\x15\n" +
+	"\x11ACCESS_SCOPE_SELF\x10\x05*\x8a\x01\n" +
+	"\n" +
+	"AccessRole\x12\x1b\n" +
+	"\x17ACCESS_ROLE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12ACCESS_ROLE_VIEWER\x10\x01\x12\x18\n" +
+	"\x14ACCESS_ROLE_OPERATOR\x10\x02\x12\x16\n" +
+	"\x12ACCESS_ROLE_EDITOR\x10\x03\x12\x15\n" +
+	"\x11ACCESS_ROLE_ADMIN\x10\x04:V\n" +
 	"\n" +
 	"permission\x12\x1e.google.protobuf.MethodOptions\x18ц\x03 \x01(\v2\x14.argon.v1.PermissionR\n" +
 	"permissionB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
@@ -406,26 +568,30 @@ func file_argon_v1_permission_proto_rawDescGZIP() []byte {
 	return file_argon_v1_permission_proto_rawDescData
 }
 
-var file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_argon_v1_permission_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
 var file_argon_v1_permission_proto_goTypes = []any{
 	(Verb)(0),                          // 0: argon.v1.Verb
 	(Audience)(0),                      // 1: argon.v1.Audience
 	(ConfinedAccess)(0),                // 2: argon.v1.ConfinedAccess
-	(*Permission)(nil),                 // 3: argon.v1.Permission
-	(*descriptorpb.MethodOptions)(nil), // 4: google.protobuf.MethodOptions
+	(AccessScope)(0),                   // 3: argon.v1.AccessScope
+	(AccessRole)(0),                    // 4: argon.v1.AccessRole
+	(*Permission)(nil),                 // 5: argon.v1.Permission
+	(*descriptorpb.MethodOptions)(nil), // 6: google.protobuf.MethodOptions
 }
 var file_argon_v1_permission_proto_depIdxs = []int32{
 	0, // 0: argon.v1.Permission.verb:type_name -> argon.v1.Verb
 	1, // 1: argon.v1.Permission.audience:type_name -> argon.v1.Audience
 	2, // 2: argon.v1.Permission.confined:type_name -> argon.v1.ConfinedAccess
-	4, // 3: argon.v1.permission:extendee -> google.protobuf.MethodOptions
-	3, // 4: argon.v1.permission:type_name -> argon.v1.Permission
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	4, // [4:5] is the sub-list for extension type_name
-	3, // [3:4] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	3, // 3: argon.v1.Permission.scope:type_name -> argon.v1.AccessScope
+	4, // 4: argon.v1.Permission.role:type_name -> argon.v1.AccessRole
+	6, // 5: argon.v1.permission:extendee -> google.protobuf.MethodOptions
+	5, // 6: argon.v1.permission:type_name -> argon.v1.Permission
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	6, // [6:7] is the sub-list for extension type_name
+	5, // [5:6] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_permission_proto_init() }
@@ -442,7 +608,7 @@ func file_argon_v1_permission_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_permission_proto_rawDesc), len(file_argon_v1_permission_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      5,
 			NumMessages:   1,
 			NumExtensions: 1,
 			NumServices:   0,

@@ -1210,18 +1210,18 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\x15WatchResourcesRequest\x124\n" +
 	"\x05query\x18\x01 \x01(\v2\x1e.argon.v1.ListResourcesRequestR\x05query\"J\n" +
 	"\x16WatchResourcesResponse\x120\n" +
-	"\tresources\x18\x01 \x03(\v2\x12.argon.v1.ResourceR\tresources2\xda\x03\n" +
-	"\x0fResourceService\x12X\n" +
-	"\tPlanApply\x12\x1a.argon.v1.PlanApplyRequest\x1a\x1b.argon.v1.PlanApplyResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bresource\x10\x01\x18\x01\x12N\n" +
-	"\x05Apply\x12\x16.argon.v1.ApplyRequest\x1a\x17.argon.v1.ApplyResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bresource\x10\a\x18\x010\x01\x12L\n" +
-	"\x05Prune\x12\x16.argon.v1.PruneRequest\x1a\x17.argon.v1.PruneResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bresource\x10\b\x18\x01\x12d\n" +
-	"\rListResources\x12\x1e.argon.v1.ListResourcesRequest\x1a\x1f.argon.v1.ListResourcesResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bresource\x10\x01\x18\x01\x12i\n" +
-	"\x0eWatchResources\x12\x1f.argon.v1.WatchResourcesRequest\x1a .argon.v1.WatchResourcesResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bresource\x10\x01\x18\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\tresources\x18\x01 \x03(\v2\x12.argon.v1.ResourceR\tresources2\xee\x03\n" +
+	"\x0fResourceService\x12\\\n" +
+	"\tPlanApply\x12\x1a.argon.v1.PlanApplyRequest\x1a\x1b.argon.v1.PlanApplyResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bresource\x10\x01\x18\x018\x01@\x03\x12R\n" +
+	"\x05Apply\x12\x16.argon.v1.ApplyRequest\x1a\x17.argon.v1.ApplyResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bresource\x10\a\x18\x018\x01@\x030\x01\x12P\n" +
+	"\x05Prune\x12\x16.argon.v1.PruneRequest\x1a\x17.argon.v1.PruneResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bresource\x10\b\x18\x018\x01@\x03\x12h\n" +
+	"\rListResources\x12\x1e.argon.v1.ListResourcesRequest\x1a\x1f.argon.v1.ListResourcesResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bresource\x10\x01\x18\x018\x01@\x01\x12m\n" +
+	"\x0eWatchResources\x12\x1f.argon.v1.WatchResourcesRequest\x1a .argon.v1.WatchResourcesResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bresource\x10\x01\x18\x018\x01@\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_resource_service_proto_rawDescOnce sync.Once

@@ -767,16 +767,16 @@ const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\"5\n" +
 	"\x18FetchSecretValueResponse\x12\x19\n" +
-	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value2\xf5\x04\n" +
-	"\rSecretService\x12V\n" +
-	"\tSetSecret\x12\x1a.argon.v1.SetSecretRequest\x1a\x1b.argon.v1.SetSecretResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06secret\x10\a\x18\x01\x12\\\n" +
-	"\vListSecrets\x12\x1c.argon.v1.ListSecretsRequest\x1a\x1d.argon.v1.ListSecretsResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06secret\x10\x01\x18\x01\x12_\n" +
-	"\fRemoveSecret\x12\x1d.argon.v1.RemoveSecretRequest\x1a\x1e.argon.v1.RemoveSecretResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06secret\x10\b\x18\x01\x12j\n" +
-	"\x0fRotateSecretKey\x12 .argon.v1.RotateSecretKeyRequest\x1a!.argon.v1.RotateSecretKeyResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06secret\x10\a\x18\x010\x01\x12e\n" +
+	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value2\x85\x05\n" +
+	"\rSecretService\x12Z\n" +
+	"\tSetSecret\x12\x1a.argon.v1.SetSecretRequest\x1a\x1b.argon.v1.SetSecretResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06secret\x10\a\x18\x018\x01@\x03\x12`\n" +
+	"\vListSecrets\x12\x1c.argon.v1.ListSecretsRequest\x1a\x1d.argon.v1.ListSecretsResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06secret\x10\x01\x18\x018\x01@\x01\x12c\n" +
+	"\fRemoveSecret\x12\x1d.argon.v1.RemoveSecretRequest\x1a\x1e.argon.v1.RemoveSecretResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06secret\x10\b\x18\x018\x01@\x03\x12n\n" +
+	"\x0fRotateSecretKey\x12 .argon.v1.RotateSecretKeyRequest\x1a!.argon.v1.RotateSecretKeyResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06secret\x10\a\x18\x018\x02@\x040\x01\x12e\n" +
 	"\x0eFetchSecretKey\x12\x1f.argon.v1.FetchSecretKeyRequest\x1a .argon.v1.FetchSecretKeyResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06secret\x10\x03\x18\x03\x12z\n" +
 	"\x10FetchSecretValue\x12!.argon.v1.FetchSecretValueRequest\x1a\".argon.v1.FetchSecretValueResponse\"\x1f\x8a\xb5\x18\x1b\n" +

@@ -1617,7 +1617,9 @@ type ShareUsage struct {
 	UsedBytes  uint64 `protobuf:"varint,2,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
 	TotalBytes uint64 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	// The number of inodes in use.
-	Files         uint64 `protobuf:"varint,4,opt,name=files,proto3" json:"files,omitempty"`
+	Files uint64 `protobuf:"varint,4,opt,name=files,proto3" json:"files,omitempty"`
+	// Empty for the default project.
+	Project       string `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1678,6 +1680,13 @@ func (x *ShareUsage) GetFiles() uint64 {
 		return x.Files
 	}
 	return 0
+}
+
+func (x *ShareUsage) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
 }
 
 // WorkloadUsage is a machine's measured resource usage.
@@ -1880,7 +1889,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x15link_bytes_per_second\x18\t \x01(\x04R\x12linkBytesPerSecond\x12)\n" +
 	"\x05disks\x18\n" +
 	" \x03(\v2\x13.argon.v1.DiskUsageR\x05disks\x12,\n" +
-	"\x06shares\x18\v \x03(\v2\x14.argon.v1.ShareUsageR\x06shares\"v\n" +
+	"\x06shares\x18\v \x03(\v2\x14.argon.v1.ShareUsageR\x06shares\"\x90\x01\n" +
 	"\n" +
 	"ShareUsage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
@@ -1888,7 +1897,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"used_bytes\x18\x02 \x01(\x04R\tusedBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x12\x14\n" +
-	"\x05files\x18\x04 \x01(\x04R\x05files\"\xe4\x01\n" +
+	"\x05files\x18\x04 \x01(\x04R\x05files\x12\x18\n" +
+	"\aproject\x18\x05 \x01(\tR\aproject\"\xe4\x01\n" +
 	"\rWorkloadUsage\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1f\n" +

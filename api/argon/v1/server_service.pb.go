@@ -2455,38 +2455,38 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\x86\v\n" +
-	"\rServerService\x12^\n" +
-	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\x06server\x10\x01\x18\x01 \x01\x12X\n" +
-	"\tGetServer\x12\x1a.argon.v1.GetServerRequest\x1a\x1b.argon.v1.GetServerResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\x06server\x10\x01\x18\x01 \x01\x12_\n" +
-	"\fRemoveServer\x12\x1d.argon.v1.RemoveServerRequest\x1a\x1e.argon.v1.RemoveServerResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\b\x18\x01\x12k\n" +
-	"\x10ConfirmServerOff\x12!.argon.v1.ConfirmServerOffRequest\x1a\".argon.v1.ConfirmServerOffResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x05\x18\x01\x12\\\n" +
-	"\vDrainServer\x12\x1c.argon.v1.DrainServerRequest\x1a\x1d.argon.v1.DrainServerResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x05\x18\x01\x12e\n" +
-	"\x0eActivateServer\x12\x1f.argon.v1.ActivateServerRequest\x1a .argon.v1.ActivateServerResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x05\x18\x01\x12V\n" +
-	"\tSetServer\x12\x1a.argon.v1.SetServerRequest\x1a\x1b.argon.v1.SetServerResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x01\x12e\n" +
-	"\x0eSetServerRoles\x12\x1f.argon.v1.SetServerRolesRequest\x1a .argon.v1.SetServerRolesResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x01\x12h\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\xba\v\n" +
+	"\rServerService\x12b\n" +
+	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\x06server\x10\x01\x18\x01 \x018\x04@\x01\x12\\\n" +
+	"\tGetServer\x12\x1a.argon.v1.GetServerRequest\x1a\x1b.argon.v1.GetServerResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\x06server\x10\x01\x18\x01 \x018\x04@\x01\x12c\n" +
+	"\fRemoveServer\x12\x1d.argon.v1.RemoveServerRequest\x1a\x1e.argon.v1.RemoveServerResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\b\x18\x018\x02@\x04\x12o\n" +
+	"\x10ConfirmServerOff\x12!.argon.v1.ConfirmServerOffRequest\x1a\".argon.v1.ConfirmServerOffResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x05\x18\x018\x02@\x04\x12`\n" +
+	"\vDrainServer\x12\x1c.argon.v1.DrainServerRequest\x1a\x1d.argon.v1.DrainServerResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x05\x18\x018\x02@\x02\x12i\n" +
+	"\x0eActivateServer\x12\x1f.argon.v1.ActivateServerRequest\x1a .argon.v1.ActivateServerResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x05\x18\x018\x02@\x02\x12Z\n" +
+	"\tSetServer\x12\x1a.argon.v1.SetServerRequest\x1a\x1b.argon.v1.SetServerResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\a\x18\x018\x02@\x04\x12i\n" +
+	"\x0eSetServerRoles\x12\x1f.argon.v1.SetServerRolesRequest\x1a .argon.v1.SetServerRolesResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\a\x18\x018\x02@\x04\x12h\n" +
 	"\x0fDiscoverServers\x12 .argon.v1.DiscoverServersRequest\x1a!.argon.v1.DiscoverServersResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x05\x18\x02\x12X\n" +
 	"\tIntroduce\x12\x1a.argon.v1.IntroduceRequest\x1a\x1b.argon.v1.IntroduceResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\x06server\x10\x01\x18\x03 \x01\x12R\n" +
-	"\aReadLog\x12\x18.argon.v1.ReadLogRequest\x1a\x19.argon.v1.ReadLogResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x02\x18\x010\x01\x12U\n" +
-	"\bDiagnose\x12\x19.argon.v1.DiagnoseRequest\x1a\x1a.argon.v1.DiagnoseResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x03\x18\x010\x01\x12V\n" +
-	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x01\x18\x01\x12P\n" +
-	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x01\x12P\n" +
-	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x06server\x10\x01\x18\x03 \x01\x12V\n" +
+	"\aReadLog\x12\x18.argon.v1.ReadLogRequest\x1a\x19.argon.v1.ReadLogResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x02\x18\x018\x02@\x020\x01\x12Y\n" +
+	"\bDiagnose\x12\x19.argon.v1.DiagnoseRequest\x1a\x1a.argon.v1.DiagnoseResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x03\x18\x018\x02@\x040\x01\x12Z\n" +
+	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x01\x18\x018\x02@\x01\x12T\n" +
+	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\a\x18\x018\x02@\x04\x12T\n" +
+	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\a\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_server_service_proto_rawDescOnce sync.Once

@@ -1335,28 +1335,28 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\"\x16\n" +
-	"\x14UnmountShareResponse2\xf0\x06\n" +
-	"\fShareService\x12[\n" +
-	"\vCreateShare\x12\x1c.argon.v1.CreateShareRequest\x1a\x1d.argon.v1.CreateShareResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\x06\x18\x01\x12X\n" +
+	"\x14UnmountShareResponse2\x94\a\n" +
+	"\fShareService\x12_\n" +
+	"\vCreateShare\x12\x1c.argon.v1.CreateShareRequest\x1a\x1d.argon.v1.CreateShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05share\x10\x06\x18\x018\x01@\x03\x12\\\n" +
 	"\n" +
-	"ListShares\x12\x1b.argon.v1.ListSharesRequest\x1a\x1c.argon.v1.ListSharesResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\x01\x18\x01\x12R\n" +
-	"\bGetShare\x12\x19.argon.v1.GetShareRequest\x1a\x1a.argon.v1.GetShareResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\x01\x18\x01\x12R\n" +
-	"\bSetShare\x12\x19.argon.v1.SetShareRequest\x1a\x1a.argon.v1.SetShareResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\a\x18\x01\x12[\n" +
-	"\vRemoveShare\x12\x1c.argon.v1.RemoveShareRequest\x1a\x1d.argon.v1.RemoveShareResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\b\x18\x01\x12s\n" +
-	"\x13CreateShareSnapshot\x12$.argon.v1.CreateShareSnapshotRequest\x1a%.argon.v1.CreateShareSnapshotResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\a\x18\x01\x12s\n" +
-	"\x13RemoveShareSnapshot\x12$.argon.v1.RemoveShareSnapshotRequest\x1a%.argon.v1.RemoveShareSnapshotResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05share\x10\a\x18\x01\x12Y\n" +
+	"ListShares\x12\x1b.argon.v1.ListSharesRequest\x1a\x1c.argon.v1.ListSharesResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05share\x10\x01\x18\x018\x01@\x01\x12V\n" +
+	"\bGetShare\x12\x19.argon.v1.GetShareRequest\x1a\x1a.argon.v1.GetShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05share\x10\x01\x18\x018\x01@\x01\x12V\n" +
+	"\bSetShare\x12\x19.argon.v1.SetShareRequest\x1a\x1a.argon.v1.SetShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05share\x10\a\x18\x018\x01@\x03\x12_\n" +
+	"\vRemoveShare\x12\x1c.argon.v1.RemoveShareRequest\x1a\x1d.argon.v1.RemoveShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05share\x10\b\x18\x018\x01@\x03\x12w\n" +
+	"\x13CreateShareSnapshot\x12$.argon.v1.CreateShareSnapshotRequest\x1a%.argon.v1.CreateShareSnapshotResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05share\x10\a\x18\x018\x01@\x03\x12w\n" +
+	"\x13RemoveShareSnapshot\x12$.argon.v1.RemoveShareSnapshotRequest\x1a%.argon.v1.RemoveShareSnapshotResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05share\x10\a\x18\x018\x01@\x03\x12]\n" +
 	"\n" +
-	"MountShare\x12\x1b.argon.v1.MountShareRequest\x1a\x1c.argon.v1.MountShareResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x01\x12_\n" +
-	"\fUnmountShare\x12\x1d.argon.v1.UnmountShareRequest\x1a\x1e.argon.v1.UnmountShareResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\a\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"MountShare\x12\x1b.argon.v1.MountShareRequest\x1a\x1c.argon.v1.MountShareResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\a\x18\x018\x03@\x04\x12c\n" +
+	"\fUnmountShare\x12\x1d.argon.v1.UnmountShareRequest\x1a\x1e.argon.v1.UnmountShareResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\a\x18\x018\x03@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_share_service_proto_rawDescOnce sync.Once

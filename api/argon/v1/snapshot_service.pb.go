@@ -749,18 +749,18 @@ const file_argon_v1_snapshot_service_proto_rawDesc = "" +
 	"\amachine\x18\x02 \x01(\tR\amachine\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"B\n" +
 	"\x10RollBackResponse\x12.\n" +
-	"\avolumes\x18\x01 \x03(\v2\x14.argon.v1.VolumeViewR\avolumes2\xfe\x03\n" +
-	"\x0fSnapshotService\x12g\n" +
-	"\x0eCreateSnapshot\x12\x1f.argon.v1.CreateSnapshotRequest\x1a .argon.v1.CreateSnapshotResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bsnapshot\x10\x06\x18\x01\x12d\n" +
-	"\rListSnapshots\x12\x1e.argon.v1.ListSnapshotsRequest\x1a\x1f.argon.v1.ListSnapshotsResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bsnapshot\x10\x01\x18\x01\x12^\n" +
-	"\vGetSnapshot\x12\x1c.argon.v1.GetSnapshotRequest\x1a\x1d.argon.v1.GetSnapshotResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bsnapshot\x10\x01\x18\x01\x12g\n" +
-	"\x0eRemoveSnapshot\x12\x1f.argon.v1.RemoveSnapshotRequest\x1a .argon.v1.RemoveSnapshotResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\bsnapshot\x10\b\x18\x01\x12S\n" +
-	"\bRollBack\x12\x19.argon.v1.RollBackRequest\x1a\x1a.argon.v1.RollBackResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\a\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\avolumes\x18\x01 \x03(\v2\x14.argon.v1.VolumeViewR\avolumes2\x92\x04\n" +
+	"\x0fSnapshotService\x12k\n" +
+	"\x0eCreateSnapshot\x12\x1f.argon.v1.CreateSnapshotRequest\x1a .argon.v1.CreateSnapshotResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bsnapshot\x10\x06\x18\x018\x01@\x03\x12h\n" +
+	"\rListSnapshots\x12\x1e.argon.v1.ListSnapshotsRequest\x1a\x1f.argon.v1.ListSnapshotsResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bsnapshot\x10\x01\x18\x018\x01@\x01\x12b\n" +
+	"\vGetSnapshot\x12\x1c.argon.v1.GetSnapshotRequest\x1a\x1d.argon.v1.GetSnapshotResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bsnapshot\x10\x01\x18\x018\x01@\x01\x12k\n" +
+	"\x0eRemoveSnapshot\x12\x1f.argon.v1.RemoveSnapshotRequest\x1a .argon.v1.RemoveSnapshotResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bsnapshot\x10\b\x18\x018\x01@\x03\x12W\n" +
+	"\bRollBack\x12\x19.argon.v1.RollBackRequest\x1a\x1a.argon.v1.RollBackResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\a\x18\x018\x01@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_snapshot_service_proto_rawDescOnce sync.Once

@@ -807,19 +807,19 @@ const file_argon_v1_store_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"\x15\n" +
-	"\x13RemoveStoreResponse2\xca\x03\n" +
-	"\fStoreService\x12[\n" +
-	"\vCreateStore\x12\x1c.argon.v1.CreateStoreRequest\x1a\x1d.argon.v1.CreateStoreResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05store\x10\x06\x18\x01\x12X\n" +
+	"\x13RemoveStoreResponse2\xde\x03\n" +
+	"\fStoreService\x12_\n" +
+	"\vCreateStore\x12\x1c.argon.v1.CreateStoreRequest\x1a\x1d.argon.v1.CreateStoreResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05store\x10\x06\x18\x018\x02@\x04\x12\\\n" +
 	"\n" +
-	"ListStores\x12\x1b.argon.v1.ListStoresRequest\x1a\x1c.argon.v1.ListStoresResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05store\x10\x01\x18\x01\x12R\n" +
-	"\bGetStore\x12\x19.argon.v1.GetStoreRequest\x1a\x1a.argon.v1.GetStoreResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05store\x10\x01\x18\x01\x12R\n" +
-	"\bSetStore\x12\x19.argon.v1.SetStoreRequest\x1a\x1a.argon.v1.SetStoreResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05store\x10\a\x18\x01\x12[\n" +
-	"\vRemoveStore\x12\x1c.argon.v1.RemoveStoreRequest\x1a\x1d.argon.v1.RemoveStoreResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05store\x10\b\x18\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"ListStores\x12\x1b.argon.v1.ListStoresRequest\x1a\x1c.argon.v1.ListStoresResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05store\x10\x01\x18\x018\x04@\x01\x12V\n" +
+	"\bGetStore\x12\x19.argon.v1.GetStoreRequest\x1a\x1a.argon.v1.GetStoreResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05store\x10\x01\x18\x018\x04@\x01\x12V\n" +
+	"\bSetStore\x12\x19.argon.v1.SetStoreRequest\x1a\x1a.argon.v1.SetStoreResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05store\x10\a\x18\x018\x02@\x04\x12_\n" +
+	"\vRemoveStore\x12\x1c.argon.v1.RemoveStoreRequest\x1a\x1d.argon.v1.RemoveStoreResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05store\x10\b\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_store_service_proto_rawDescOnce sync.Once

@@ -2226,37 +2226,36 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x16VOLUME_HEALTH_DEGRADED\x10\x02\x12\x1d\n" +
 	"\x19VOLUME_HEALTH_UNAVAILABLE\x10\x03\x12\x1a\n" +
 	"\x16VOLUME_HEALTH_CREATING\x10\x04\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_REMOVING\x10\x052\xdf\n" +
-	"\n" +
-	"\rVolumeService\x12_\n" +
-	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x06\x18\x01\x12^\n" +
-	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\x06volume\x10\x01\x18\x01 \x01\x12^\n" +
-	"\tGetVolume\x12\x1a.argon.v1.GetVolumeRequest\x1a\x1b.argon.v1.GetVolumeResponse\"\x18\x8a\xb5\x18\x14\n" +
-	"\x06volume\x10\x01\x18\x01 \x02*\x04name\x12^\n" +
-	"\vWatchVolume\x12\x1c.argon.v1.WatchVolumeRequest\x1a\x1d.argon.v1.WatchVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x01\x18\x010\x01\x12_\n" +
-	"\fRemoveVolume\x12\x1d.argon.v1.RemoveVolumeRequest\x1a\x1e.argon.v1.RemoveVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\b\x18\x01\x12d\n" +
-	"\rConnectVolume\x12\x1e.argon.v1.ConnectVolumeRequest\x1a\x1f.argon.v1.ConnectVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x04\x18\x010\x01\x12e\n" +
-	"\x0ePromoteReplica\x12\x1f.argon.v1.PromoteReplicaRequest\x1a .argon.v1.PromoteReplicaResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\a\x18\x01\x12_\n" +
-	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\a\x18\x01\x12V\n" +
-	"\tSetVolume\x12\x1a.argon.v1.SetVolumeRequest\x1a\x1b.argon.v1.SetVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\a\x18\x01\x12b\n" +
-	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\a\x18\x01\x12\\\n" +
-	"\vTrustVolume\x12\x1c.argon.v1.TrustVolumeRequest\x1a\x1d.argon.v1.TrustVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\a\x18\x01\x12\\\n" +
-	"\vScrubVolume\x12\x1c.argon.v1.ScrubVolumeRequest\x1a\x1d.argon.v1.ScrubVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x05\x18\x01\x12a\n" +
-	"\fExportVolume\x12\x1d.argon.v1.ExportVolumeRequest\x1a\x1e.argon.v1.ExportVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x03\x18\x010\x01\x12c\n" +
-	"\fImportVolume\x12\x1d.argon.v1.ImportVolumeRequest\x1a\x1e.argon.v1.ImportVolumeResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x06\x18\x01(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x16VOLUME_HEALTH_REMOVING\x10\x052\x97\v\n" +
+	"\rVolumeService\x12c\n" +
+	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x06\x18\x018\x01@\x03\x12b\n" +
+	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\x06volume\x10\x01\x18\x01 \x018\x01@\x01\x12b\n" +
+	"\tGetVolume\x12\x1a.argon.v1.GetVolumeRequest\x1a\x1b.argon.v1.GetVolumeResponse\"\x1c\x8a\xb5\x18\x18\n" +
+	"\x06volume\x10\x01\x18\x01 \x028\x01@\x01*\x04name\x12b\n" +
+	"\vWatchVolume\x12\x1c.argon.v1.WatchVolumeRequest\x1a\x1d.argon.v1.WatchVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x01\x18\x018\x01@\x010\x01\x12c\n" +
+	"\fRemoveVolume\x12\x1d.argon.v1.RemoveVolumeRequest\x1a\x1e.argon.v1.RemoveVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\b\x18\x018\x01@\x03\x12h\n" +
+	"\rConnectVolume\x12\x1e.argon.v1.ConnectVolumeRequest\x1a\x1f.argon.v1.ConnectVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x04\x18\x018\x03@\x040\x01\x12i\n" +
+	"\x0ePromoteReplica\x12\x1f.argon.v1.PromoteReplicaRequest\x1a .argon.v1.PromoteReplicaResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\a\x18\x018\x03@\x04\x12c\n" +
+	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\a\x18\x018\x01@\x03\x12Z\n" +
+	"\tSetVolume\x12\x1a.argon.v1.SetVolumeRequest\x1a\x1b.argon.v1.SetVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\a\x18\x018\x01@\x03\x12f\n" +
+	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\a\x18\x018\x01@\x03\x12`\n" +
+	"\vTrustVolume\x12\x1c.argon.v1.TrustVolumeRequest\x1a\x1d.argon.v1.TrustVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\a\x18\x018\x03@\x04\x12`\n" +
+	"\vScrubVolume\x12\x1c.argon.v1.ScrubVolumeRequest\x1a\x1d.argon.v1.ScrubVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x05\x18\x018\x01@\x02\x12e\n" +
+	"\fExportVolume\x12\x1d.argon.v1.ExportVolumeRequest\x1a\x1e.argon.v1.ExportVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x03\x18\x018\x01@\x030\x01\x12g\n" +
+	"\fImportVolume\x12\x1d.argon.v1.ImportVolumeRequest\x1a\x1e.argon.v1.ImportVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x06\x18\x018\x01@\x03(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_volume_service_proto_rawDescOnce sync.Once

@@ -99,6 +99,9 @@ const (
 	// ClusterServiceGetSupportBundleProcedure is the fully-qualified name of the ClusterService's
 	// GetSupportBundle RPC.
 	ClusterServiceGetSupportBundleProcedure = "/argon.v1.ClusterService/GetSupportBundle"
+	// ClusterServiceSetConsoleCertificateProcedure is the fully-qualified name of the ClusterService's
+	// SetConsoleCertificate RPC.
+	ClusterServiceSetConsoleCertificateProcedure = "/argon.v1.ClusterService/SetConsoleCertificate"
 )
 
 // ClusterServiceClient is a client for the argon.v1.ClusterService service.
@@ -159,6 +162,8 @@ type ClusterServiceClient interface {
 	// Streams a support bundle: a gzip-compressed tar archive with the cluster status, the redacted
 	// records, and the diagnostics of every server that responds. It also works without a quorum.
 	GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest]) (*connect.ServerStreamForClient[v1.GetSupportBundleResponse], error)
+	// Installs the TLS certificate that browsers get. An empty request removes it.
+	SetConsoleCertificate(context.Context, *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error)
 }
 
 // NewClusterServiceClient constructs a client for the argon.v1.ClusterService service. By default,
@@ -316,6 +321,12 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("GetSupportBundle")),
 			connect.WithClientOptions(opts...),
 		),
+		setConsoleCertificate: connect.NewClient[v1.SetConsoleCertificateRequest, v1.SetConsoleCertificateResponse](
+			httpClient,
+			baseURL+ClusterServiceSetConsoleCertificateProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("SetConsoleCertificate")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -345,6 +356,7 @@ type clusterServiceClient struct {
 	checkUpgrade           *connect.Client[v1.CheckUpgradeRequest, v1.CheckUpgradeResponse]
 	simulate               *connect.Client[v1.SimulateRequest, v1.SimulateResponse]
 	getSupportBundle       *connect.Client[v1.GetSupportBundleRequest, v1.GetSupportBundleResponse]
+	setConsoleCertificate  *connect.Client[v1.SetConsoleCertificateRequest, v1.SetConsoleCertificateResponse]
 }
 
 // Init calls argon.v1.ClusterService.Init.
@@ -467,6 +479,11 @@ func (c *clusterServiceClient) GetSupportBundle(ctx context.Context, req *connec
 	return c.getSupportBundle.CallServerStream(ctx, req)
 }
 
+// SetConsoleCertificate calls argon.v1.ClusterService.SetConsoleCertificate.
+func (c *clusterServiceClient) SetConsoleCertificate(ctx context.Context, req *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error) {
+	return c.setConsoleCertificate.CallUnary(ctx, req)
+}
+
 // ClusterServiceHandler is an implementation of the argon.v1.ClusterService service.
 type ClusterServiceHandler interface {
 	// Creates a cluster with this unconfigured server as its first member. Local socket only.
@@ -525,6 +542,8 @@ type ClusterServiceHandler interface {
 	// Streams a support bundle: a gzip-compressed tar archive with the cluster status, the redacted
 	// records, and the diagnostics of every server that responds. It also works without a quorum.
 	GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest], *connect.ServerStream[v1.GetSupportBundleResponse]) error
+	// Installs the TLS certificate that browsers get. An empty request removes it.
+	SetConsoleCertificate(context.Context, *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error)
 }
 
 // NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -678,6 +697,12 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("GetSupportBundle")),
 		connect.WithHandlerOptions(opts...),
 	)
+	clusterServiceSetConsoleCertificateHandler := connect.NewUnaryHandler(
+		ClusterServiceSetConsoleCertificateProcedure,
+		svc.SetConsoleCertificate,
+		connect.WithSchema(clusterServiceMethods.ByName("SetConsoleCertificate")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.ClusterService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ClusterServiceInitProcedure:
@@ -728,6 +753,8 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceSimulateHandler.ServeHTTP(w, r)
 		case ClusterServiceGetSupportBundleProcedure:
 			clusterServiceGetSupportBundleHandler.ServeHTTP(w, r)
+		case ClusterServiceSetConsoleCertificateProcedure:
+			clusterServiceSetConsoleCertificateHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -831,4 +858,8 @@ func (UnimplementedClusterServiceHandler) Simulate(context.Context, *connect.Req
 
 func (UnimplementedClusterServiceHandler) GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest], *connect.ServerStream[v1.GetSupportBundleResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.GetSupportBundle is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) SetConsoleCertificate(context.Context, *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.SetConsoleCertificate is not implemented"))
 }

@@ -114,6 +114,9 @@ const (
 	// MachineServiceConvertMachineDefinitionProcedure is the fully-qualified name of the
 	// MachineService's ConvertMachineDefinition RPC.
 	MachineServiceConvertMachineDefinitionProcedure = "/argon.v1.MachineService/ConvertMachineDefinition"
+	// MachineServiceListMigrationTargetsProcedure is the fully-qualified name of the MachineService's
+	// ListMigrationTargets RPC.
+	MachineServiceListMigrationTargetsProcedure = "/argon.v1.MachineService/ListMigrationTargets"
 )
 
 // MachineServiceClient is a client for the argon.v1.MachineService service.
@@ -175,6 +178,8 @@ type MachineServiceClient interface {
 	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
 	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
 	ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error)
+	// Reports for each server whether a machine can be live-migrated to it.
+	ListMigrationTargets(context.Context, *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error)
 }
 
 // NewMachineServiceClient constructs a client for the argon.v1.MachineService service. By default,
@@ -350,6 +355,12 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(machineServiceMethods.ByName("ConvertMachineDefinition")),
 			connect.WithClientOptions(opts...),
 		),
+		listMigrationTargets: connect.NewClient[v1.ListMigrationTargetsRequest, v1.ListMigrationTargetsResponse](
+			httpClient,
+			baseURL+MachineServiceListMigrationTargetsProcedure,
+			connect.WithSchema(machineServiceMethods.ByName("ListMigrationTargets")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -382,6 +393,7 @@ type machineServiceClient struct {
 	exportMachine            *connect.Client[v1.ExportMachineRequest, v1.ExportMachineResponse]
 	createMachineFromUrl     *connect.Client[v1.CreateMachineFromUrlRequest, v1.CreateMachineFromUrlResponse]
 	convertMachineDefinition *connect.Client[v1.ConvertMachineDefinitionRequest, v1.ConvertMachineDefinitionResponse]
+	listMigrationTargets     *connect.Client[v1.ListMigrationTargetsRequest, v1.ListMigrationTargetsResponse]
 }
 
 // CreateMachine calls argon.v1.MachineService.CreateMachine.
@@ -519,6 +531,11 @@ func (c *machineServiceClient) ConvertMachineDefinition(ctx context.Context, req
 	return c.convertMachineDefinition.CallUnary(ctx, req)
 }
 
+// ListMigrationTargets calls argon.v1.MachineService.ListMigrationTargets.
+func (c *machineServiceClient) ListMigrationTargets(ctx context.Context, req *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error) {
+	return c.listMigrationTargets.CallUnary(ctx, req)
+}
+
 // MachineServiceHandler is an implementation of the argon.v1.MachineService service.
 type MachineServiceHandler interface {
 	CreateMachine(context.Context, *connect.Request[v1.CreateMachineRequest]) (*connect.Response[v1.CreateMachineResponse], error)
@@ -578,6 +595,8 @@ type MachineServiceHandler interface {
 	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
 	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
 	ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error)
+	// Reports for each server whether a machine can be live-migrated to it.
+	ListMigrationTargets(context.Context, *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error)
 }
 
 // NewMachineServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -749,6 +768,12 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		connect.WithSchema(machineServiceMethods.ByName("ConvertMachineDefinition")),
 		connect.WithHandlerOptions(opts...),
 	)
+	machineServiceListMigrationTargetsHandler := connect.NewUnaryHandler(
+		MachineServiceListMigrationTargetsProcedure,
+		svc.ListMigrationTargets,
+		connect.WithSchema(machineServiceMethods.ByName("ListMigrationTargets")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.MachineService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case MachineServiceCreateMachineProcedure:
@@ -805,6 +830,8 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 			machineServiceCreateMachineFromUrlHandler.ServeHTTP(w, r)
 		case MachineServiceConvertMachineDefinitionProcedure:
 			machineServiceConvertMachineDefinitionHandler.ServeHTTP(w, r)
+		case MachineServiceListMigrationTargetsProcedure:
+			machineServiceListMigrationTargetsHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -920,4 +947,8 @@ func (UnimplementedMachineServiceHandler) CreateMachineFromUrl(context.Context, 
 
 func (UnimplementedMachineServiceHandler) ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ConvertMachineDefinition is not implemented"))
+}
+
+func (UnimplementedMachineServiceHandler) ListMigrationTargets(context.Context, *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ListMigrationTargets is not implemented"))
 }
