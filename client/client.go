@@ -69,6 +69,12 @@ type Client struct {
 	Resources   argonv1connect.ResourceServiceClient
 
 	Checkpoints argonv1connect.CheckpointServiceClient
+	Access      argonv1connect.AccessServiceClient
+	Auth        argonv1connect.AuthServiceClient
+	Tasks       argonv1connect.TaskServiceClient
+	Metrics     argonv1connect.MetricsServiceClient
+	Notifiers   argonv1connect.NotifierServiceClient
+	Watch       argonv1connect.WatchServiceClient
 
 	transport *http.Transport
 	remote    *remote // nil when using a socket
@@ -137,6 +143,12 @@ func newClient(transport *http.Transport, url string, interceptors []connect.Int
 		Resources:   argonv1connect.NewResourceServiceClient(h, url, with),
 		Secrets:     argonv1connect.NewSecretServiceClient(h, url, with),
 		Events:      argonv1connect.NewEventServiceClient(h, url, with),
+		Access:      argonv1connect.NewAccessServiceClient(h, url, with),
+		Auth:        argonv1connect.NewAuthServiceClient(h, url, with),
+		Tasks:       argonv1connect.NewTaskServiceClient(h, url, with),
+		Metrics:     argonv1connect.NewMetricsServiceClient(h, url, with),
+		Notifiers:   argonv1connect.NewNotifierServiceClient(h, url, with),
+		Watch:       argonv1connect.NewWatchServiceClient(h, url, with),
 		transport:   transport,
 	}
 }

@@ -32,6 +32,8 @@ type claims[T any] struct {
 	// reserve. For example, machines reserve addresses under their network's prefix. This record
 	// cannot be deleted while any key exists under the prefix.
 	usedBelow func(T) string
+	// contents returns full key prefixes that must be empty before the record can be deleted.
+	contents func(T) []string
 }
 
 // claiming declares the unique values, such as addresses, that the records of a kind reserve.
@@ -103,8 +105,14 @@ func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
 		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), noPrefix: true, refused: conflict})
 	}
+	if t.claims.contents != nil && v == deleting {
+		for _, prefix := range t.claims.contents(r) {
+			c.guards = append(c.guards, guard{key: prefix, noPrefix: true, refused: conflict})
+		}
+	}
 	switch v {
 	case creating:
+		c.guards = append(c.guards, projectGuards(t.projectOf(r))...)
 		c.claim(t.id(r), t.claimed(r), claimed{})
 	case deleting:
 		c.claim(t.id(r), claimed{}, t.claimed(r))

@@ -181,6 +181,8 @@ type kind interface {
 	links(st *State, id string) []string
 	// copyRecord copies a record from another state, if that state has it.
 	copyRecord(st, from *State, id string)
+	// store puts r into st, or deletes it.
+	store(st *State, r Record, deleted bool)
 	// decodeValue decodes a stored value.
 	decodeValue(value []byte) (Record, error)
 	// take stores a record that was received from another server, or deletes it if value is nil.
@@ -273,6 +275,9 @@ func (t descriptor[T]) initRecords(st, from *State) {
 		return
 	}
 	*t.records(st) = t.records(from).clone()
+	if st.project != "" && OwnedByProjects(t.kind) {
+		t.records(st).project = st.project
+	}
 }
 
 func (t descriptor[T]) relink(st *State) {
@@ -312,6 +317,14 @@ func (t descriptor[T]) links(st *State, id string) []string {
 func (t descriptor[T]) copyRecord(st, from *State, id string) {
 	if r, there := t.records(from).byID.Get(id); there {
 		t.records(st).Put(id, r)
+	}
+}
+
+func (t descriptor[T]) store(st *State, r Record, deleted bool) {
+	if id := t.id(r.(T)); deleted {
+		t.records(st).Delete(id)
+	} else {
+		t.records(st).Put(id, r.(T))
 	}
 }
 

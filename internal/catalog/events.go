@@ -51,13 +51,15 @@ type EventFilter struct {
 	Before string
 	// Since and Until are compared with the emitting servers' timestamps.
 	Since, Until time.Time
+	// Visible, if set, hides the events for which it returns false.
+	Visible func(*argonv1.Event) bool
 }
 
 func (f EventFilter) matches(ev *argonv1.Event) bool {
 	at := ev.GetTime().AsTime()
 	return (f.Kind == "" || ev.GetKind() == f.Kind) && (f.Name == "" || ev.GetSubjectName() == f.Name) &&
 		(f.ServerID == "" || ev.GetServerId() == f.ServerID || ev.GetSubjectId() == f.ServerID) &&
-		(f.Since.IsZero() || !at.Before(f.Since)) && (f.Until.IsZero() || !at.After(f.Until))
+		(f.Since.IsZero() || !at.Before(f.Since)) && (f.Until.IsZero() || !at.After(f.Until)) && (f.Visible == nil || f.Visible(ev))
 }
 
 // Append writes events in the given order. It sets each event's ID, and its time if that is empty.
@@ -111,6 +113,9 @@ func eventID(revision int64, suffix string, i int) string {
 	}
 	return id
 }
+
+// EventRevision returns the catalog revision just before an event was written.
+func EventRevision(e *argonv1.Event) int64 { return eventNumber(e.GetId()) }
 
 // eventNumber returns the revision in an event ID, or 0 if the ID is invalid.
 func eventNumber(id string) int64 {

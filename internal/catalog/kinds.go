@@ -23,6 +23,12 @@ const (
 	KindApp          = "app"
 	KindSecret       = "secret"
 	KindStore        = "store"
+	KindProject      = "project"
+	KindUser         = "user"
+	KindGroup        = "group"
+	KindCredential   = "credential"
+	KindTask         = "task"
+	KindNotifier     = "notifier"
 	KindClient       = "client"
 	KindLease        = "lease"
 	KindVolumeStatus = "volume-status"
@@ -96,18 +102,56 @@ var (
 		global(always, linkedIDs(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, anyStore)).
 		asLeaf()
 
+	projects = named(KindProject,
+		func() *argonv1.Project { return &argonv1.Project{} },
+		func(r *argonv1.Project) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.Project] { return &st.Projects }, nameLinks).
+		asLeaf().
+		claiming(projectClaims())
+	// Every server authenticates its own callers, and so receives all users, groups and credentials.
+	users = named(KindUser,
+		func() *argonv1.User { return &argonv1.User{} },
+		func(r *argonv1.User) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.User] { return &st.Users }, nameLinks).
+		asLeaf().
+		global(always, allIDs(func(st *State) *Records[*argonv1.User] { return &st.Users })).
+		private(privacy[*argonv1.User]{hidden: always[*argonv1.User], redact: redactUser})
+	groups = named(KindGroup,
+		func() *argonv1.Group { return &argonv1.Group{} },
+		func(r *argonv1.Group) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.Group] { return &st.Groups }, nameLinks).
+		asLeaf().
+		global(always, allIDs(func(st *State) *Records[*argonv1.Group] { return &st.Groups }))
+	credentials = named(KindCredential,
+		func() *argonv1.Credential { return &argonv1.Credential{} },
+		func(r *argonv1.Credential) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.Credential] { return &st.Credentials }, nameLinks).
+		asLeaf().
+		global(always, allIDs(func(st *State) *Records[*argonv1.Credential] { return &st.Credentials }))
+	tasks = named(KindTask,
+		func() *argonv1.Task { return &argonv1.Task{} },
+		func(r *argonv1.Task) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.Task] { return &st.Tasks }, nameLinks).
+		asLeaf()
+	notifiers = named(KindNotifier,
+		func() *argonv1.Notifier { return &argonv1.Notifier{} },
+		func(r *argonv1.Notifier) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.Notifier] { return &st.Notifiers }, nameLinks).
+		asLeaf().
+		private(privacy[*argonv1.Notifier]{redact: redactNotifier})
 	// clients holds client certificates. Two certificates of the same client share a name.
 	clients = descriptor[*argonv1.ClientCertificate]{
-		kind:         KindClient,
-		prefix:       statePrefix + KindClient + "/",
-		newRecord:    func() *argonv1.ClientCertificate { return &argonv1.ClientCertificate{} },
-		id:           (*argonv1.ClientCertificate).GetSerial,
-		prepare:      func(*argonv1.ClientCertificate) {},
-		revision:     (*argonv1.ClientCertificate).GetRevision,
-		created:      func(*argonv1.ClientCertificate) int64 { return 0 },
-		setRevisions: func(r *argonv1.ClientCertificate, changed, _ int64) { r.Revision = changed },
+		kind:          KindClient,
+		transactional: true,
+		prefix:        statePrefix + KindClient + "/",
+		newRecord:     func() *argonv1.ClientCertificate { return &argonv1.ClientCertificate{} },
+		id:            (*argonv1.ClientCertificate).GetSerial,
+		prepare:       func(*argonv1.ClientCertificate) {},
+		revision:      (*argonv1.ClientCertificate).GetRevision,
+		created:       func(*argonv1.ClientCertificate) int64 { return 0 },
+		setRevisions:  func(r *argonv1.ClientCertificate, changed, _ int64) { r.Revision = changed },
 	}.in(func(st *State) *Records[*argonv1.ClientCertificate] { return &st.Clients }, nil).
-		global(always, clientIDs)
+		global(always, allIDs(func(st *State) *Records[*argonv1.ClientCertificate] { return &st.Clients }))
 	// tokens describes join token records. A token has no name, and its issuer chooses its ID.
 	// Tokens are not part of a State.
 	tokens = descriptor[*argonv1.Token]{
@@ -157,7 +201,10 @@ var (
 )
 
 // kinds lists every descriptor.
-var kinds = []kind{servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, stores, clients, tokens, leases, volumeStatus, usage}
+var kinds = []kind{
+	servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, stores,
+	projects, users, groups, credentials, tasks, notifiers, clients, tokens, leases, volumeStatus, usage,
+}
 
 // NamedKinds returns the kinds whose records have a Meta. Users address these records by name.
 func NamedKinds() (names []string) {

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -15,7 +14,7 @@ import (
 // all records. A record's links are a function of that record alone.
 
 // These functions build the keys of the secondary indexes, which are called links.
-func toName(name string) string                  { return "name/" + name }
+func toName(project, name string) string         { return "name/" + project + "/" + name }
 func toServer(id string) string                  { return "server/" + id }
 func toVolume(id string) string                  { return "volume/" + id }
 func toImage(id string) string                   { return "image/" + id }
@@ -26,8 +25,8 @@ func toLast(serverID string) string              { return "last/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
-func toSecret(name string) string                { return "secret/" + name }
-func toShare(name string) string                 { return "share/" + name }
+func toSecret(project, name string) string       { return "secret/" + project + "/" + name }
+func toShare(project, name string) string        { return "share/" + project + "/" + name }
 func toStore(name string) string                 { return "store/" + name }
 func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
@@ -54,7 +53,7 @@ const (
 )
 
 func serverLinks(s *argonv1.Server) []string {
-	links := []string{toName(s.GetMeta().GetName()), toZone(s.GetZone())}
+	links := []string{nameLink(s.GetMeta()), toZone(s.GetZone())}
 	if isEtcdMember(s) {
 		links = append(links, linkEtcdMember)
 	}
@@ -67,7 +66,7 @@ func isEtcdMember(s *argonv1.Server) bool {
 }
 
 func imageLinks(i *argonv1.Image) []string {
-	links := []string{toName(i.GetMeta().GetName())}
+	links := []string{nameLink(i.GetMeta())}
 	for _, c := range i.GetCopies() {
 		links = append(links, toServer(c.GetServerId()))
 	}
@@ -78,7 +77,7 @@ func imageLinks(i *argonv1.Image) []string {
 }
 
 func volumeLinks(v *argonv1.Volume) []string {
-	links := []string{toName(v.GetMeta().GetName())}
+	links := []string{nameLink(v.GetMeta())}
 	for _, r := range v.GetReplicas() {
 		links = append(links, toServer(r.GetServerId()))
 	}
@@ -115,7 +114,7 @@ func volumeLinks(v *argonv1.Volume) []string {
 }
 
 func machineLinks(m *argonv1.Machine) []string {
-	links := []string{toName(m.GetMeta().GetName())}
+	links := []string{nameLink(m.GetMeta())}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		links = append(links, toVolume(id))
 	}
@@ -147,7 +146,7 @@ func machineLinks(m *argonv1.Machine) []string {
 	if id := m.GetInstanceOf().GetAppId(); id != "" {
 		links = append(links, toApp(id), toBoundServer(m.GetInstanceOf().GetServerId()))
 	}
-	links = slices.Concat(links, usedLinks(m.GetSpec()))
+	links = slices.Concat(links, usedLinks(m.GetMeta().GetProject(), m.GetSpec()))
 	if id := m.GetAssignment().GetMove().GetFromServerId(); id != "" {
 		links = append(links, toOrigin(id))
 	}
@@ -160,10 +159,10 @@ func machineLinks(m *argonv1.Machine) []string {
 	if m.GetSpec().GetPriority() == argonv1.Priority_PRIORITY_LOW {
 		links = append(links, lowPriority)
 	}
-	if word := m.GetSpec().GetAntiAffinity(); word != "" {
+	if word := record.AntiAffinityGroup(m); word != "" {
 		links = append(links, toAffinityGroup("anti-affinity/"+word))
 	}
-	if word := m.GetSpec().GetAffinity(); word != "" {
+	if word := record.AffinityGroup(m); word != "" {
 		links = append(links, toAffinityGroup("affinity/"+word))
 	}
 	if id := m.GetAssignment().GetLastServerId(); id != "" {
@@ -173,7 +172,7 @@ func machineLinks(m *argonv1.Machine) []string {
 }
 
 func networkLinks(n *argonv1.Network) []string {
-	links := []string{toName(n.GetMeta().GetName())}
+	links := []string{nameLink(n.GetMeta())}
 	if n.GetSpec().GetBridged().GetNic() {
 		links = append(links, ofNIC)
 	}
@@ -181,7 +180,7 @@ func networkLinks(n *argonv1.Network) []string {
 }
 
 func floatingIPLinks(a *argonv1.FloatingIP) []string {
-	links := []string{toName(a.GetMeta().GetName()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
+	links := []string{nameLink(a.GetMeta()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
 	for _, r := range a.GetPendingReleases() {
 		if link := toServer(r.GetServerId()); !slices.Contains(links, link) {
 			links = append(links, link)
@@ -194,38 +193,44 @@ func floatingIPLinks(a *argonv1.FloatingIP) []string {
 }
 
 func appLinks(g *argonv1.App) []string {
-	links := []string{anyApp, toName(g.GetMeta().GetName()), toImage(g.GetSpec().GetTemplate().GetContainer().GetImageId())}
+	links := []string{anyApp, nameLink(g.GetMeta()), toImage(g.GetSpec().GetTemplate().GetContainer().GetImageId())}
 	if v := g.GetSubvolume(); v != nil {
 		links = append(links, toStore(v.GetStore()))
 	}
 	if g.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}
-	return slices.Concat(links, usedLinks(g.GetSpec().GetTemplate()))
+	return slices.Concat(links, usedLinks(g.GetMeta().GetProject(), g.GetSpec().GetTemplate()))
 }
 
-func secretLinks(s *argonv1.Secret) []string { return []string{toName(s.GetMeta().GetName())} }
+func nameLink(meta *argonv1.Meta) string { return toName(meta.GetProject(), meta.GetName()) }
+
+// nameLinks returns the links of a record that is indexed only by its name. A record of a
+// cluster-wide kind is indexed cluster-wide even if it refers to a project, as a task does.
+func nameLinks[T record.Named](r T) []string { return []string{toName("", r.GetMeta().GetName())} }
+
+func secretLinks(s *argonv1.Secret) []string { return []string{nameLink(s.GetMeta())} }
 
 // usedLinks returns one index key for each distinct secret and share that a workload uses.
-func usedLinks(s *argonv1.MachineSpec) (links []string) {
+func usedLinks(project string, s *argonv1.MachineSpec) (links []string) {
 	for _, use := range s.GetContainer().GetSecrets() {
-		links = append(links, toSecret(use.GetName()))
+		links = append(links, toSecret(project, use.GetName()))
 	}
 	for _, use := range s.GetShares() {
-		links = append(links, toShare(use.GetName()))
+		links = append(links, toShare(project, use.GetName()))
 	}
 	slices.Sort(links)
 	return slices.Compact(links)
 }
 
-func storeLinks(s *argonv1.Store) []string { return []string{anyStore, toName(s.GetMeta().GetName())} }
+func storeLinks(s *argonv1.Store) []string { return []string{anyStore, nameLink(s.GetMeta())} }
 
 func firewallLinks(r *argonv1.FirewallRule) []string {
-	return []string{toName(r.GetMeta().GetName()), toNetwork(r.GetSpec().GetNetworkId())}
+	return []string{nameLink(r.GetMeta()), toNetwork(r.GetSpec().GetNetworkId())}
 }
 
 func checkpointLinks(c *argonv1.Checkpoint) []string {
-	links := []string{toName(c.GetMeta().GetName()), toMachine(c.GetMachineId())}
+	links := []string{nameLink(c.GetMeta()), toMachine(c.GetMachineId())}
 	if c.GetServerId() != "" {
 		links = append(links, toServer(c.GetServerId()))
 	}
@@ -271,12 +276,12 @@ func (st *State) AppsFrom(imageID string) iter.Seq[*argonv1.App] {
 
 // AppsWith yields the apps that use the named secret.
 func (st *State) AppsWith(secret string) iter.Seq[*argonv1.App] {
-	return st.Apps.Linked(toSecret(secret))
+	return st.Apps.Linked(toSecret(st.project, secret))
 }
 
 // MachinesWith yields the machines and app instances that use the named secret.
 func (st *State) MachinesWith(secret string) iter.Seq[*argonv1.Machine] {
-	return st.Machines.Linked(toSecret(secret))
+	return st.Machines.Linked(toSecret(st.project, secret))
 }
 
 // AppsEverywhere yields the apps that run one instance on every server.
@@ -362,7 +367,7 @@ func (st *State) MachinesAt(port uint32) iter.Seq[*argonv1.Machine] {
 
 // MachinesSharing yields the machines and app instances that have access to the named share.
 func (st *State) MachinesSharing(name string) iter.Seq[*argonv1.Machine] {
-	return st.Machines.Linked(toShare(name))
+	return st.Machines.Linked(toShare(st.project, name))
 }
 
 // SharesIn yields the shares in the named store. It does not cover the built-in stores.
@@ -370,7 +375,7 @@ func (st *State) SharesIn(store string) iter.Seq[*argonv1.App] { return st.Apps.
 
 // AppsSharing yields the apps that mount the named share.
 func (st *State) AppsSharing(name string) iter.Seq[*argonv1.App] {
-	return st.Apps.Linked(toShare(name))
+	return st.Apps.Linked(toShare(st.project, name))
 }
 
 // MachinesPublished yields the machines that have published ports.
@@ -446,22 +451,6 @@ func (st *State) ServersIn(zone string) iter.Seq[*argonv1.Server] {
 	return st.Servers.Linked(toZone(zone))
 }
 
-// NamedFrom yields the records that have names, sorted by name and starting at the given name.
-func NamedFrom[T any](r *Records[T], name string) iter.Seq[T] {
-	return func(yield func(T) bool) {
-		r.links.Ascend(toName(name), func(key string, v T) bool { return strings.HasPrefix(key, toName("")) && yield(v) })
-	}
-}
-
-// Named returns the record with the given name, or nil if there is none.
-func Named[T any](r *Records[T], name string) T {
-	for v := range r.Linked(toName(name)) {
-		return v
-	}
-	var none T
-	return none
-}
-
 // ImagesToRun returns the IDs of the images that a server needs in order to run a workload: the
 // image of a container, or the kernel and the initrd of a machine.
 func (st *State) ImagesToRun(m *argonv1.Machine) (ids []string) {
@@ -469,7 +458,7 @@ func (st *State) ImagesToRun(m *argonv1.Machine) (ids []string) {
 		ids = append(ids, id)
 	}
 	for _, name := range record.BootImages(m) {
-		if i := Named(&st.Images, name); i != nil {
+		if i := NamedIn(&st.Images, m.GetMeta().GetProject(), name); i != nil {
 			ids = append(ids, i.GetMeta().GetId())
 		}
 	}

@@ -20,6 +20,8 @@ type Records[T any] struct {
 	// IDs, because an extra lookup by ID would dominate the cost of a controller pass.
 	links   btree.Map[string, T]
 	linksOf func(T) []string
+	// project is the project in which names are resolved. It is empty for cluster-wide kinds.
+	project string
 }
 
 // Get returns the record with the given ID, or nil if there is none.

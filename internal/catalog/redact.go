@@ -124,3 +124,11 @@ func disableApp(r *argonv1.App) {
 		r.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
 }
+
+func redactUser(r *argonv1.User) { r.PasswordHash = "" }
+
+func redactNotifier(r *argonv1.Notifier) {
+	if r.Spec != nil {
+		r.Spec.WebhookUrl = ""
+	}
+}

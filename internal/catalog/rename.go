@@ -22,7 +22,7 @@ func replace[T Record](x *Txn, t descriptor[T], r, was T) *Txn {
 		return x
 	}
 	c := &x.changes[len(x.changes)-1]
-	if from, to := t.nameKey(t.nameOf(was)), t.nameKey(t.nameOf(r)); from != to {
+	if from, to := t.nameKeyOf(was), t.nameKeyOf(r); from != to {
 		c.guards[len(c.guards)-1] = guard{key: from, value: t.id(r), refused: renamed}
 		c.guards = append(c.guards, guard{key: to, refused: taken})
 		c.ops = append(c.ops, clientv3.OpDelete(from), clientv3.OpPut(to, t.id(r)))

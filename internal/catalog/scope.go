@@ -128,11 +128,11 @@ func (c serverScope) machine(m *argonv1.Machine) {
 		c.add(KindApp, m.GetInstanceOf().GetAppId())
 	}
 	for _, use := range m.GetSpec().GetShares() {
-		c.add(KindApp, Named(&c.st.Apps, use.GetName()).GetMeta().GetId())
+		c.add(KindApp, NamedIn(&c.st.Apps, m.GetMeta().GetProject(), use.GetName()).GetMeta().GetId())
 	}
 	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
 		if AssignedTo(m, c.serverID) {
-			c.add(KindSecret, Named(&c.st.Secrets, use.GetName()).GetMeta().GetId())
+			c.add(KindSecret, NamedIn(&c.st.Secrets, m.GetMeta().GetProject(), use.GetName()).GetMeta().GetId())
 		}
 	}
 	for _, d := range m.GetAssignment().GetActiveHardware().GetDisks() {
@@ -246,7 +246,7 @@ func (c serverScope) extent(r Ref, record proto.Message) extent {
 // machines shares a network with m.
 func briefMachine(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
-		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
+		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Project: m.GetMeta().GetProject(), Labels: m.GetMeta().GetLabels()},
 		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks(), Shares: m.GetSpec().GetShares()},
 		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
 		InstanceOf: m.GetInstanceOf(),
@@ -375,9 +375,11 @@ func linkedIDs[T interface{ GetMeta() *argonv1.Meta }](records func(*State) *Rec
 	}
 }
 
-func clientIDs(st *State) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		st.Clients.All()(func(id string, _ *argonv1.ClientCertificate) bool { return yield(id) })
+func allIDs[T any](records func(*State) *Records[T]) func(*State) iter.Seq[string] {
+	return func(st *State) iter.Seq[string] {
+		return func(yield func(string) bool) {
+			records(st).All()(func(id string, _ T) bool { return yield(id) })
+		}
 	}
 }
 

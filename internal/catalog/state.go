@@ -32,6 +32,12 @@ type State struct {
 	Secrets      Records[*argonv1.Secret]
 	Stores       Records[*argonv1.Store]
 	Usage        Records[*argonv1.Usage]
+	Projects     Records[*argonv1.Project]
+	Users        Records[*argonv1.User]
+	Groups       Records[*argonv1.Group]
+	Credentials  Records[*argonv1.Credential]
+	Tasks        Records[*argonv1.Task]
+	Notifiers    Records[*argonv1.Notifier]
 	// Clients holds the certificates of remote administrators, by serial number.
 	Clients Records[*argonv1.ClientCertificate]
 	// Full is true while the catalog rejects writes that would grow it.
@@ -42,6 +48,9 @@ type State struct {
 	// Damaged holds the records whose stored value cannot be decoded (damaged.go). It is empty in a
 	// state that holds only part of the catalog. It must not be modified.
 	Damaged map[Ref]struct{}
+
+	// project is the project in which names are resolved. See In.
+	project string
 }
 
 // NewState returns an empty State for the caller to fill.
@@ -56,8 +65,10 @@ func NewState() *State {
 // Clone returns a copy that the caller may modify until it is shared. Cloning takes constant time,
 // and each modification copies only a few tree nodes. The records themselves are shared: they are
 // replaced, never modified.
-func (st *State) Clone() *State {
-	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, ScopeServerID: st.ScopeServerID, Damaged: st.Damaged}
+func (st *State) Clone() *State { return st.cloneIn(st.project) }
+
+func (st *State) cloneIn(project string) *State {
+	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, ScopeServerID: st.ScopeServerID, Damaged: st.Damaged, project: project}
 	for _, k := range stateKinds {
 		k.initRecords(next, st)
 	}

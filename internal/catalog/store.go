@@ -51,17 +51,20 @@ var (
 type Store struct {
 	etcd etcd
 
-	Servers  *Table[*argonv1.Server]
-	Images   *Table[*argonv1.Image]
-	Volumes  *Table[*argonv1.Volume]
-	Machines *Table[*argonv1.Machine]
-	Networks *Table[*argonv1.Network]
-	Firewall *Table[*argonv1.FirewallRule]
-	Apps     *Table[*argonv1.App]
-	Secrets  *Table[*argonv1.Secret]
-	Stores   *Table[*argonv1.Store]
-	Tokens   *Table[*argonv1.Token]
-	Events   *Events
+	Servers     *Table[*argonv1.Server]
+	Images      *Table[*argonv1.Image]
+	Volumes     *Table[*argonv1.Volume]
+	Machines    *Table[*argonv1.Machine]
+	Networks    *Table[*argonv1.Network]
+	Firewall    *Table[*argonv1.FirewallRule]
+	Apps        *Table[*argonv1.App]
+	Secrets     *Table[*argonv1.Secret]
+	Stores      *Table[*argonv1.Store]
+	Credentials *Table[*argonv1.Credential]
+	Tasks       *Table[*argonv1.Task]
+	Notifiers   *Table[*argonv1.Notifier]
+	Tokens      *Table[*argonv1.Token]
+	Events      *Events
 	// Audit is the log of who made which request. It is separate from Events so that a burst of
 	// events, such as after a rack fails, cannot evict audit entries.
 	Audit *Events
@@ -167,6 +170,9 @@ func newStore(e etcd) *Store {
 		Stores:      &Table[*argonv1.Store]{e, stores},
 		Checkpoints: &Table[*argonv1.Checkpoint]{e, checkpoints},
 		Clients:     &Table[*argonv1.ClientCertificate]{e, clients},
+		Credentials: &Table[*argonv1.Credential]{e, credentials},
+		Tasks:       &Table[*argonv1.Task]{e, tasks},
+		Notifiers:   &Table[*argonv1.Notifier]{e, notifiers},
 		Tokens:      &Table[*argonv1.Token]{e, tokens},
 		Events:      &Events{etcd: e, prefix: eventsPrefix, now: time.Now},
 		Audit:       &Events{etcd: e, prefix: auditPrefix, now: time.Now},

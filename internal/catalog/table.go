@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Callers can test for these errors with errors.Is. They are returned wrapped with the record's
@@ -119,11 +121,16 @@ func (t *Table[T]) Get(ctx context.Context, id string) (T, error) {
 // ByName reads a record by name. It returns ErrNotFound if there is none, if the kind has no names,
 // or if the server is confined.
 func (t *Table[T]) ByName(ctx context.Context, name string) (T, error) {
+	return t.ByNameIn(ctx, "", name)
+}
+
+// ByNameIn is like ByName, but looks in the given project instead of the default project.
+func (t *Table[T]) ByNameIn(ctx context.Context, project, name string) (T, error) {
 	var none T
-	if t.etcd.remote() != nil {
+	if t.etcd.remote() != nil || strings.Contains(name, "/") { // A slash would select another project.
 		return none, fmt.Errorf("%s %q: %w", t.kind, name, ErrNotFound)
 	}
-	res, err := t.etcd.Get(ctx, t.nameKey(name))
+	res, err := t.etcd.Get(ctx, t.nameKey(record.Qualify(project, name)))
 	if err != nil {
 		return none, fmt.Errorf("catalog: read %s %q: %w", t.kind, name, err)
 	}

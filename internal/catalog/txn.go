@@ -24,16 +24,49 @@ import (
 // As configured by internal/cluster, etcd accepts 2048 operations per transaction, which is enough
 // for 1,000 records.
 type Txn struct {
-	store   *Store
-	changes []change
-	err     error
+	store    *Store
+	changes  []change
+	err      error
+	onCreate func(Record)
 }
 
 // Txn starts a transaction.
 func (s *Store) Txn() *Txn { return &Txn{store: s} }
 
 // Create adds the creation of a record; see Table.Create.
-func (x *Txn) Create(r Record) *Txn { return x.add(r, creating) }
+func (x *Txn) Create(r Record) *Txn {
+	if x.onCreate != nil {
+		x.onCreate(r)
+	}
+	return x.add(r, creating)
+}
+
+// OnCreate makes Create pass each record to prepare first, which may modify the record.
+func (x *Txn) OnCreate(prepare func(Record)) *Txn {
+	x.onCreate = prepare
+	return x
+}
+
+// Write describes the effect of a transaction on one record.
+type Write struct {
+	Kind string
+	// Old is a nil pointer of the record's type if the transaction creates the record.
+	Old, New Record
+	Deleted  bool
+}
+
+// Preview returns the state that would result from committing the transaction on st, and the
+// writes that lead to it.
+func (x *Txn) Preview(st *State) (next *State, writes []Write) {
+	next = st.Clone()
+	for _, c := range x.changes {
+		if k := kindOfRecord(c.record); k != nil {
+			writes = append(writes, Write{k.name(), k.find(st, c.record), c.record, c.verb == deleting})
+			k.store(next, c.record, c.verb == deleting)
+		}
+	}
+	return next, writes
+}
 
 // Put adds the update of a record; see Table.Put.
 func (x *Txn) Put(r Record) *Txn { return x.add(r, putting) }
@@ -247,7 +280,7 @@ func (t descriptor[T]) change(r T, v verb) (change, error) {
 
 // changeName adds the guard and operation for the key that makes the record's name unique.
 func (t descriptor[T]) changeName(c *change, r T, v verb) {
-	key := t.nameKey(t.nameOf(r))
+	key := t.nameKeyOf(r)
 	switch v {
 	case creating:
 		c.guards = append(c.guards, guard{key: key, refused: taken})

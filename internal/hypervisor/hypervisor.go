@@ -87,6 +87,8 @@ type Container struct {
 	// and threads. Zero selects the default.
 	LayerBytes int64
 	PidsLimit  uint32
+	// Capabilities lists extra Linux capabilities, such as "NET_ADMIN".
+	Capabilities []string
 	// Health is the health check, or nil for none.
 	Health *Health
 	// Mounts lists the mount points of the disks, in the same order as the disks.

@@ -78,7 +78,7 @@ func DeployedStore(st *catalog.State) *argonv1.Store {
 // StoreWithKey returns the store whose CephX key is in the named secret, or nil.
 func StoreWithKey(st *catalog.State, secret string) *argonv1.Store {
 	for s := range st.Stores.Values() {
-		if s.GetCeph().GetKeySecret() == secret {
+		if s.GetCeph().GetKeySecret() == secret && st.Project() == "" { // Store keys are in the default project.
 			return s
 		}
 	}

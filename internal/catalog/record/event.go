@@ -35,7 +35,7 @@ func ImageEvent(i *argonv1.Image, severity argonv1.Severity, reason, message str
 
 func event(kind string, about *argonv1.Meta, severity argonv1.Severity, reason, message string) *argonv1.Event {
 	return &argonv1.Event{
-		Severity: severity, Kind: kind, SubjectId: about.GetId(), SubjectName: about.GetName(),
+		Severity: severity, Kind: kind, SubjectId: about.GetId(), SubjectName: about.GetName(), Project: about.GetProject(),
 		Reason: reason, Message: message,
 	}
 }

@@ -19,13 +19,15 @@ func (c Caller) Server() *Caller {
 // Caller identifies the originator of a call.
 type Caller struct {
 	Kind CallerKind
-	// ID is the server's ID or the client certificate's name.
+	// ID is the server's ID, the client certificate's name, or the ID of the bearer's credential.
 	ID string
 	// Serial is the serial number of the caller's server or client certificate, in the format that
 	// catalog records use.
 	Serial string
 	// Expires is the certificate's expiry time.
 	Expires time.Time
+	// Address is the caller's IP address. It is empty for the admin socket.
+	Address string
 	// ConfinedCert is set if the certificate is that of a server without the vote role.
 	ConfinedCert bool `json:"-"`
 	// By is the server that forwarded the call and vouches for the caller's identity. It is nil for
@@ -49,6 +51,8 @@ const (
 	// Server is a caller with a server certificate of this cluster. That certificate is accepted
 	// only as long as the server's catalog record allows it.
 	Server
+	// Bearer is a caller with a session or an API token.
+	Bearer
 )
 
 type callerKey struct{}
@@ -67,7 +71,12 @@ func CallerFrom(ctx context.Context) Caller {
 
 // CallerName returns the name under which the caller appears in records.
 func CallerName(st *catalog.State, serverID string, c Caller) string {
+	if u := UserOf(st, c); u != nil {
+		return "user " + u.GetMeta().GetName()
+	}
 	switch c.Kind {
+	case Bearer:
+		return "a removed user"
 	case Client:
 		return "client " + c.ID
 	case Server:

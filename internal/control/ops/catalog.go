@@ -17,14 +17,20 @@ const (
 	maxUpdateAttempts = 20
 )
 
-// CurrentState returns a catalog state that is at least as recent as the start of the call.
+// CurrentState returns a catalog state that is at least as recent as the start of the call. It
+// resolves names in the operation's project.
 func (p *Parts) CurrentState(ctx context.Context) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, CatalogTimeout)
 	defer cancel()
 	if err := p.View.Sync(bounded); err != nil {
 		return nil, QuorumError(ctx, err)
 	}
-	return p.View.State(), nil
+	return p.CachedState(ctx), nil
+}
+
+// CachedState is like CurrentState, but does not wait for the latest changes.
+func (p *Parts) CachedState(ctx context.Context) *catalog.State {
+	return p.View.State().In(ProjectFrom(ctx))
 }
 
 // QuorumError converts an error from reading or writing the catalog to an API error.
@@ -87,7 +93,7 @@ func (p *Parts) Await(ctx context.Context, done func(*catalog.State) bool) (*cat
 	}
 	for {
 		changed := p.View.Changed()
-		if newer := p.View.State(); newer.Revision > st.Revision {
+		if newer := p.CachedState(ctx); newer.Revision > st.Revision {
 			st = newer
 		}
 		if done(st) {

@@ -12,7 +12,7 @@ func (p *Parts) RecordEvent(ctx context.Context, severity argonv1.Severity, kind
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), CatalogTimeout)
 	defer cancel()
 	err := p.Store.Events.Append(bounded, &argonv1.Event{
-		Severity: severity, Kind: kind, SubjectId: id, SubjectName: name,
+		Severity: severity, Kind: kind, SubjectId: id, SubjectName: name, Project: ProjectFrom(ctx),
 		ServerId: p.ServerID, Reason: reason, Message: message,
 	})
 	if err != nil {

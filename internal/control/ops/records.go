@@ -34,9 +34,9 @@ func IsKnownEnum(e protoreflect.Enum) bool {
 // namedRecord is a record of any kind that has a name.
 type namedRecord interface{ GetMeta() *argonv1.Meta }
 
-// SortedRecords returns all records of a kind, sorted by name.
+// SortedRecords returns the records of a kind in the selected project, sorted by name.
 func SortedRecords[R namedRecord](records *catalog.Records[R]) []R {
-	return SortByName(records.Values())
+	return slices.Collect(records.InProject())
 }
 
 // SortByName returns the records sorted by name.

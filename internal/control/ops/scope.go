@@ -5,10 +5,12 @@ import (
 	"slices"
 
 	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authz"
 )
 
 // VoterNames returns the names of the voters, as in "s1, s2 or s3".
@@ -27,17 +29,20 @@ type Scope struct {
 	// ConfinedTo is the ID of the confined server (one without the vote role) that made or
 	// forwarded the call. It is empty for a caller that may see everything.
 	ConfinedTo string
+	// Tenant is set if the caller has roles only in projects, and none for the whole cluster.
+	Tenant bool
 }
 
 // CallerScope returns the set of objects that the caller is allowed to see. If the caller is a
 // server that was removed during the call, it is treated as a confined server.
 func CallerScope(ctx context.Context, st *catalog.State) Scope {
+	scope := Scope{State: st, Tenant: RightsOf(ctx, st).Cluster == authz.None}
 	if from := CallerFrom(ctx).Server(); from != nil {
 		if s := st.Servers.Get(from.ID); s == nil || record.Confined(s) {
-			return Scope{st, from.ID}
+			scope.ConfinedTo = from.ID
 		}
 	}
-	return Scope{State: st}
+	return scope
 }
 
 func (s Scope) Confined() bool { return s.ConfinedTo != "" }
@@ -99,6 +104,9 @@ func (s Scope) ErrNotAssigned(ref ObjectRef) error {
 // RedactServers removes the fields that describe the workloads and volumes of other servers.
 func (s Scope) RedactServers(servers ...*argonv1.ServerView) {
 	for _, v := range servers {
+		if s.Tenant {
+			replace(v, &argonv1.ServerView{Server: tenantServer(v.GetServer()), Alive: v.GetAlive()})
+		}
 		if s.Confined() && v.GetServer().GetMeta().GetId() != s.ConfinedTo {
 			hidden := v.GetDraining()
 			v.Draining, v.RemovalRisks, v.ShutdownRisks, v.Usage = nil, nil, nil, nil
@@ -110,6 +118,13 @@ func (s Scope) RedactServers(servers ...*argonv1.ServerView) {
 // RedactStatus removes from the cluster status any text that could name an object that the caller
 // is not allowed to see. The warnings are replaced with the number of warnings.
 func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
+	if s.Tenant {
+		s.RedactServers(res.GetServers()...)
+		replace(res, &argonv1.StatusResponse{
+			State: res.GetState(), Detail: res.GetDetail(), Version: res.GetVersion(), Servers: res.GetServers(), Server: tenantServer(res.GetServer()),
+			Cluster: &argonv1.Cluster{Id: res.GetCluster().GetId(), Name: res.GetCluster().GetName(), CaCertificatePem: res.GetCluster().GetCaCertificatePem()},
+		})
+	}
 	if !s.Confined() {
 		return
 	}
@@ -125,4 +140,34 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 		hidden := record.Hint(english.Plural(n, "warning is", "warnings are")+" hidden on a server that never votes", Remedy(ActionAskVoter, "server", VoterNames(s.State)))
 		res.Warnings, res.Hints = []string{hidden.GetText()}, Actionable(hidden)
 	}
+}
+
+// RedactStores reduces stores to what a tenant needs to choose one.
+func (s Scope) RedactStores(stores ...*argonv1.StoreView) {
+	if !s.Tenant {
+		return
+	}
+	for _, v := range stores {
+		store := v.GetStore()
+		replace(v, &argonv1.StoreView{IsDefault: v.GetIsDefault(), Spec: &argonv1.StoreSpec{Type: store.GetType()}, Store: &argonv1.Store{
+			Meta: &argonv1.Meta{Id: store.GetMeta().GetId(), Name: store.GetMeta().GetName()},
+			Type: store.GetType(), Status: &argonv1.StoreStatus{Health: store.GetStatus().GetHealth()},
+		}})
+	}
+}
+
+// tenantServer returns the fields of a server that a tenant needs to reach the API and to place
+// workloads. It copies the allowed fields, so that a new field is hidden by default.
+func tenantServer(s *argonv1.Server) *argonv1.Server {
+	return &argonv1.Server{
+		Meta:    &argonv1.Meta{Id: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Labels: s.GetMeta().GetLabels()},
+		Address: s.GetAddress(), ApiPort: s.GetApiPort(), Zone: s.GetZone(), Witness: s.GetWitness(), Roles: s.GetRoles(), VoterRole: s.GetVoterRole(),
+		Architecture: s.GetArchitecture(), Acceleration: s.GetAcceleration(), Capabilities: s.GetCapabilities(), Version: s.GetVersion(),
+	}
+}
+
+// replace overwrites dst with a copy of src.
+func replace[M proto.Message](dst, src M) {
+	proto.Reset(dst)
+	proto.Merge(dst, src)
 }

@@ -30,7 +30,7 @@ func Watch[V proto.Message](ctx context.Context, p *Parts, show func(*catalog.St
 	var shown V
 	for first := true; ; first = false {
 		changed := p.View.Changed()
-		if newer := p.View.State(); newer.Revision > st.Revision {
+		if newer := p.CachedState(ctx); newer.Revision > st.Revision {
 			st = newer
 		}
 		v, err := show(st)

@@ -1,0 +1,110 @@
+package catalog
+
+import (
+	"iter"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// This file resolves names within projects (docs/decisions/0092). A project is identified by its
+// key, which is its name, or "" for the default project. See record.ProjectKey.
+
+// projectKinds lists the kinds whose records belong to a project.
+var projectKinds = []string{KindMachine, KindApp, KindVolume, KindCheckpoint, KindImage, KindSecret, KindNetwork, KindFloatingIP, KindFirewallRule}
+
+// OwnedByProjects reports whether the records of a kind belong to projects.
+func OwnedByProjects(kind string) bool { return slices.Contains(projectKinds, kind) }
+
+// In returns a state with the same records that resolves names in the given project. Lookups by ID
+// and iteration still cover all projects. The state of a View resolves names in the default
+// project. The result must not be modified, and must not be used after st is modified.
+func (st *State) In(project string) *State {
+	if st == nil || st.project == project {
+		return st
+	}
+	return st.cloneIn(project)
+}
+
+// InProjectOf is like In for the project that owns r.
+func (st *State) InProjectOf(r record.Named) *State { return st.In(r.GetMeta().GetProject()) }
+
+// Project returns the key of the project in which st resolves names.
+func (st *State) Project() string { return st.project }
+
+// Owns reports whether r exists and belongs to the project in which st resolves names.
+func (st *State) Owns(r record.Named) bool {
+	return r.GetMeta() != nil && r.GetMeta().GetProject() == st.project
+}
+
+// NewMeta returns the metadata for a new record in the project in which st resolves names.
+func (st *State) NewMeta(name string) *argonv1.Meta {
+	return &argonv1.Meta{Id: NewID(), Name: name, Project: st.project}
+}
+
+// ProjectByKey returns a project, or nil if it does not exist. The default project always exists.
+// It has no stored record, and so no revision, until its settings are changed.
+func (st *State) ProjectByKey(key string) *argonv1.Project {
+	p := Named(&st.Projects, record.ProjectName(key))
+	if p == nil && key == "" {
+		return &argonv1.Project{Meta: &argonv1.Meta{Id: record.DefaultProject, Name: record.DefaultProject}, Spec: &argonv1.ProjectSpec{}}
+	}
+	return p
+}
+
+// Named returns the record with the given name, or nil if there is none. It looks in the project
+// that was selected with State.In.
+func Named[T any](r *Records[T], name string) T { return NamedIn(r, r.project, name) }
+
+// NamedIn returns the record with the given name in a project, or nil if there is none.
+func NamedIn[T any](r *Records[T], project, name string) T {
+	for v := range r.Linked(toName(project, name)) {
+		return v
+	}
+	var none T
+	return none
+}
+
+// NamedFrom yields the records of the selected project in name order, starting at the given name.
+func NamedFrom[T any](r *Records[T], name string) iter.Seq[T] {
+	return func(yield func(T) bool) {
+		prefix := toName(r.project, "")
+		r.links.Ascend(prefix+name, func(key string, v T) bool { return strings.HasPrefix(key, prefix) && yield(v) })
+	}
+}
+
+// InProject yields the records of the project that was selected with State.In, in name order.
+func (r *Records[T]) InProject() iter.Seq[T] { return NamedFrom(r, "") }
+
+// projectOf returns the key of the project that owns r, or "" for a cluster-wide kind.
+func (t descriptor[T]) projectOf(r T) string {
+	if named, ok := any(r).(record.Named); ok && OwnedByProjects(t.kind) {
+		return named.GetMeta().GetProject()
+	}
+	return ""
+}
+
+// nameKeyOf returns the etcd key that makes the name of r unique.
+func (t descriptor[T]) nameKeyOf(r T) string {
+	return t.nameKey(record.Qualify(t.projectOf(r), t.nameOf(r)))
+}
+
+// projectGuards returns the precondition that the project of a new record still exists.
+func projectGuards(project string) []guard {
+	if project == "" || project == record.InternalProject {
+		return nil
+	}
+	return []guard{{key: namesPrefix + KindProject + "/" + project, present: true, refused: conflict}}
+}
+
+// projectClaims prevents the removal of a project in which a record was created concurrently.
+func projectClaims() claims[*argonv1.Project] {
+	return claims[*argonv1.Project]{contents: func(p *argonv1.Project) (prefixes []string) {
+		for _, kind := range projectKinds {
+			prefixes = append(prefixes, namesPrefix+kind+"/"+p.GetMeta().GetName()+"/")
+		}
+		return prefixes
+	}}
+}

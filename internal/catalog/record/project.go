@@ -1,0 +1,63 @@
+package record
+
+import (
+	"cmp"
+	"net/url"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+const (
+	// DefaultProject is the name of the project that every cluster has.
+	DefaultProject = "default"
+	// InternalProject holds the secrets that Argon itself uses. It is not a valid project name, so
+	// no API call can select it.
+	InternalProject = "_internal"
+)
+
+// Named is a record that has a name.
+type Named interface{ GetMeta() *argonv1.Meta }
+
+// ProjectKey returns the value of Meta.project for the records of the named project. That is the
+// name itself, or "" for the default project.
+func ProjectKey(name string) string {
+	if name == DefaultProject {
+		return ""
+	}
+	return name
+}
+
+// ProjectName is the inverse of ProjectKey.
+func ProjectName(key string) string { return cmp.Or(key, DefaultProject) }
+
+// Qualify makes a name unique across projects: "shop/web", or just "web" in the default project.
+func Qualify(project, name string) string {
+	if project == "" {
+		return name
+	}
+	return project + "/" + name
+}
+
+// QualifiedName returns the name of r for use in text that covers all projects. See Qualify.
+func QualifiedName(r Named) string { return Qualify(r.GetMeta().GetProject(), r.GetMeta().GetName()) }
+
+// AffinityGroup returns the cluster-wide key of a machine's affinity group, or "" if it has none.
+func AffinityGroup(m *argonv1.Machine) string { return placementGroup(m, m.GetSpec().GetAffinity()) }
+
+// AntiAffinityGroup is like AffinityGroup for the anti-affinity group.
+func AntiAffinityGroup(m *argonv1.Machine) string {
+	return placementGroup(m, m.GetSpec().GetAntiAffinity())
+}
+
+func placementGroup(m *argonv1.Machine, name string) string {
+	if name == "" {
+		return ""
+	}
+	return Qualify(m.GetMeta().GetProject(), url.PathEscape(name)) // A group name may contain a slash.
+}
+
+// HasHostAccess reports whether a project has been granted a host feature.
+func HasHostAccess(p *argonv1.Project, feature argonv1.HostAccess) bool {
+	return slices.Contains(p.GetSpec().GetHostAccess(), feature)
+}

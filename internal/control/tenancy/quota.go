@@ -1,0 +1,158 @@
+// Package tenancy measures the resources that a project uses, and finds the host features that a
+// workload needs. Its functions are pure. Package ops applies them to every transaction.
+package tenancy
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"math/bits"
+	"slices"
+	"strconv"
+
+	"github.com/dustin/go-humanize"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// Usage holds the amounts that a quota limits. See argonv1.Quota for what they include.
+type Usage struct{ CPUs, MemoryBytes, StorageBytes, IPs uint64 }
+
+// Proto returns the usage in the form that the API reports.
+func (u Usage) Proto() *argonv1.Quota {
+	return &argonv1.Quota{Cpus: &u.CPUs, MemoryBytes: &u.MemoryBytes, StorageBytes: &u.StorageBytes, Ips: &u.IPs}
+}
+
+// UsageOf returns the usage of the project in which st resolves names. An app counts with all the
+// instances and volumes that its specification calls for, because the controller creates them
+// without checking the quota. The cost is linear in the size of the project.
+func UsageOf(st *catalog.State) (u Usage) {
+	for m := range st.Machines.InProject() {
+		if m.GetInstanceOf() == nil {
+			u.addMachine(st, m)
+		}
+	}
+	for g := range st.Apps.InProject() {
+		u.addApp(st, g)
+	}
+	for v := range st.Volumes.InProject() {
+		u.addStorage(max(v.GetSizeBytes(), v.GetDesiredSizeBytes()), 1)
+		for _, s := range v.GetSnapshots() {
+			if s.GetTemporaryFor() == nil {
+				u.addStorage(cmp.Or(s.GetSizeBytes(), v.GetSizeBytes()), 1)
+			}
+		}
+	}
+	for i := range st.Images.InProject() {
+		u.addStorage(i.GetSizeBytes(), 1)
+	}
+	for a := range st.FloatingIPs.InProject() {
+		u.IPs += uint64(len(a.GetSpec().GetIps()))
+	}
+	return u
+}
+
+// addStorage adds n times size. The sum saturates, so that huge requests cannot overflow it.
+func (u *Usage) addStorage(size, n uint64) {
+	high, product := bits.Mul64(size, n)
+	sum, carry := bits.Add64(u.StorageBytes, product, 0)
+	if u.StorageBytes = sum; high != 0 || carry != 0 {
+		u.StorageBytes = math.MaxUint64
+	}
+}
+
+func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
+	// A running machine keeps its hardware until it restarts, even if its specification has shrunk.
+	spec, active := m.GetSpec(), m.GetAssignment().GetActiveHardware()
+	u.CPUs += uint64(max(spec.GetCpus(), active.GetCpus()))
+	u.MemoryBytes += max(spec.GetMemoryBytes(), active.GetMemoryBytes())
+	u.IPs += bridgedNICs(st, spec)
+	if spec.GetCheckpointInterval().AsDuration() == 0 {
+		return
+	}
+	// Reserve space for the scheduled checkpoints that the controller has yet to take.
+	pending := uint64(max(0, int(spec.GetCheckpointsKept())-len(slices.Collect(st.CheckpointsOf(m.GetMeta().GetId())))))
+	u.addStorage(spec.GetMemoryBytes(), pending)
+	for _, id := range spec.GetVolumeIds() {
+		u.addStorage(st.Volumes.Get(id).GetSizeBytes(), pending)
+	}
+}
+
+func (u *Usage) addApp(st *catalog.State, g *argonv1.App) {
+	total, concurrent := instanceCounts(st, g.GetSpec())
+	template := g.GetSpec().GetTemplate()
+	// Instances of an earlier revision may be larger, and remain if the update stalls.
+	var cpus, memory uint64
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		if m.GetAssignment().GetServerId() != "" {
+			cpus, memory = cpus+uint64(max(1, m.GetSpec().GetCpus())), memory+m.GetSpec().GetMemoryBytes()
+		}
+	}
+	u.CPUs += max(cpus, concurrent*uint64(max(1, template.GetCpus())))
+	u.MemoryBytes += max(memory, concurrent*template.GetMemoryBytes())
+	u.IPs += total * bridgedNICs(st, template)
+	u.addStorage(g.GetSubvolume().GetSizeBytes(), uint64(1+len(g.GetSubvolume().GetSnapshots())))
+	u.addStorage(template.GetContainer().GetWritableLayerBytes(), concurrent)
+	for _, want := range g.GetSpec().GetVolumes() {
+		for n := range uint32(total) {
+			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n+1))
+			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil {
+				u.addStorage(cmp.Or(want.GetSizeBytes(), apps.NewVolumeBytes), 1)
+			} else if want.GetSizeBytes() > has {
+				u.addStorage(want.GetSizeBytes()-has, 1)
+			}
+		}
+	}
+}
+
+// instanceCounts returns how many instances an app has, and how many of them run at the same time.
+func instanceCounts(st *catalog.State, s *argonv1.AppSpec) (total, concurrent uint64) {
+	switch job := s.GetJob(); {
+	case job != nil:
+		return uint64(job.GetTasks()), uint64(min(job.GetTasks(), cmp.Or(job.GetParallel(), job.GetTasks())))
+	case s.GetSingleton(), record.ServerMount(s.GetTemplate()) != nil:
+		return 1, 1
+	case s.GetEverywhere():
+		return uint64(st.Servers.Len()), uint64(st.Servers.Len())
+	}
+	return uint64(s.GetInstances()), uint64(s.GetInstances())
+}
+
+func bridgedNICs(st *catalog.State, s *argonv1.MachineSpec) (n uint64) {
+	for _, nic := range s.GetNetworks() {
+		if st.Networks.Get(nic.GetNetworkId()).GetSpec().GetBridged() != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// CheckQuota returns an error if a change from before to after increases an amount beyond its
+// limit. A project that is over its quota can therefore still shrink. It also reports whether any
+// limited amount increases.
+func CheckQuota(q *argonv1.Quota, before, after Usage) (grows bool, err error) {
+	count := func(n uint64) string { return strconv.FormatUint(n, 10) }
+	for _, r := range []struct {
+		name          string
+		limit         *uint64
+		before, after uint64
+		format        func(uint64) string
+	}{
+		{"vCPU", q.Cpus, before.CPUs, after.CPUs, count},
+		{"memory", q.MemoryBytes, before.MemoryBytes, after.MemoryBytes, humanize.IBytes},
+		{"storage", q.StorageBytes, before.StorageBytes, after.StorageBytes, humanize.IBytes},
+		{"IP", q.Ips, before.IPs, after.IPs, count},
+	} {
+		if r.limit == nil || r.after <= r.before {
+			continue
+		}
+		if r.after > *r.limit {
+			return true, fmt.Errorf("%s quota exceeded: %s requested, %s of %s in use", r.name, r.format(r.after-r.before), r.format(r.before), r.format(*r.limit))
+		}
+		grows = true
+	}
+	return grows, nil
+}
