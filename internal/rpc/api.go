@@ -43,6 +43,8 @@ type API struct {
 	backups sync.Map
 	// followers counts the FollowCatalog streams of each confined server.
 	followers peerlimit.Counter
+	// watchers counts the WatchCluster streams of each user.
+	watchers peerlimit.Counter
 	// simulating is set while a what-if simulation runs.
 	simulating atomic.Bool
 }
@@ -74,6 +76,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewShareServiceHandler(shareHandler{a}, options...))
 	mux.Handle(argonv1connect.NewStoreServiceHandler(storeHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
+	mux.Handle(argonv1connect.NewWatchServiceHandler(watchHandler{a}, options...))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{a}, options...))
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{a}, options...))
 	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogHandler{a}, options...))

@@ -332,6 +332,10 @@ func (h machineHandler) CancelMigration(ctx context.Context, req *connect.Reques
 	return unary(ctx, req, h.api.machines, machineops.Machines.CancelMigration)
 }
 
+func (h machineHandler) ListMigrationTargets(ctx context.Context, req *connect.Request[argonv1.ListMigrationTargetsRequest]) (*connect.Response[argonv1.ListMigrationTargetsResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.ListMigrationTargets)
+}
+
 func (h machineHandler) SetCloudInit(ctx context.Context, req *connect.Request[argonv1.SetCloudInitRequest]) (*connect.Response[argonv1.SetCloudInitResponse], error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.SetCloudInit)
 }

@@ -21,7 +21,7 @@ import (
 func migrateCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.MigrateMachineRequest{}
 	var timeout time.Duration
-	var cancel, noWait bool
+	var cancel, noWait, dryRun bool
 	cmd := &cobra.Command{
 		Use:   "migrate NAME",
 		Short: "Live-migrate a machine to another server",
@@ -30,6 +30,7 @@ and resumes it there. Its disks, published ports and console follow. If the
 migration fails before the handover, the machine stays on its current server.`,
 		Example: `  argon machine migrate web              # the cluster chooses
   argon machine migrate web --to beta --timeout 2m
+  argon machine migrate web --dry-run    # which servers fit
   argon machine migrate web --cancel`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
@@ -40,14 +41,23 @@ migration fails before the handover, the machine stays on its current server.`,
 	flags.DurationVar(&timeout, "timeout", 10*time.Minute, "abort the migration if it has not completed within this time")
 	flags.BoolVar(&cancel, "cancel", false, "cancel the migration in progress")
 	flags.BoolVar(&noWait, "no-wait", false, "do not wait for the migration to complete")
+	flags.BoolVar(&dryRun, "dry-run", false, "list the servers that can receive the machine, and why the others cannot")
 	completion.Flag(sess, cmd, "to", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Timeout, err = cliflag.WholeSeconds(timeout); err != nil {
 			return command.Usagef(cmd, "invalid --timeout %v (want whole seconds, at least 1s)", timeout)
 		}
+		for _, other := range []string{"to", "timeout", "cancel", "no-wait"} {
+			if err := command.Exclusive(cmd, "dry-run", other); err != nil {
+				return err
+			}
+		}
 		return command.Exclusive(cmd, "cancel", "to")
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if dryRun {
+			return printMigrationTargets(ctx, sess, c, *f, args[0])
+		}
 		v, err := requestMigration(ctx, c, req, args[0], cancel)
 		if err != nil {
 			return err
@@ -66,6 +76,31 @@ migration fails before the handover, the machine stays on its current server.`,
 		return printMachine(sess, *f, v)
 	})
 	return cmd
+}
+
+func printMigrationTargets(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, name string) error {
+	res, err := client.Call(ctx, c.Machines.ListMigrationTargets, &argonv1.ListMigrationTargetsRequest{Name: name})
+	if err != nil {
+		return err
+	}
+	type target = *argonv1.MigrationTarget
+	return output.PrintList(sess.Out, f, res.GetTargets(), []output.Column[target]{
+		{Name: "server", Value: func(t target) output.Cell { return output.Plain(t.GetServer()) }},
+		{Name: "zone", Value: func(t target) output.Cell { return output.Plain(t.GetZone()) }},
+		{Name: "fits", Value: targetFit},
+		{Name: "reason", Value: func(t target) output.Cell { return output.Plain(t.GetObstacle()) }},
+	})
+}
+
+func targetFit(t *argonv1.MigrationTarget) output.Cell {
+	switch {
+	case t.GetObstacle() != "":
+		return output.Plain("no")
+	case t.GetPreferred():
+		return output.Plain("yes (preferred)")
+	default:
+		return output.Plain("yes")
+	}
 }
 
 // requestMigration starts a migration, or cancels the one in progress.

@@ -192,7 +192,7 @@ func (s Images) ListImages(ctx context.Context, req *argonv1.ListImagesRequest) 
 		return server == "" || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == server })
 	})
 	for n, i := range list {
-		list[n] = redactSource(i)
+		list[n] = RedactSource(i)
 	}
 	if err != nil {
 		return nil, err
@@ -209,11 +209,11 @@ func (s Images) GetImage(ctx context.Context, req *argonv1.GetImageRequest) (*ar
 	if !ok {
 		return nil, ops.NotFound("image", req.GetName())
 	}
-	return &argonv1.GetImageResponse{Image: redactSource(i)}, nil
+	return &argonv1.GetImageResponse{Image: RedactSource(i)}, nil
 }
 
-// redactSource hides any credentials in the source URL of an image record.
-func redactSource(i *argonv1.Image) *argonv1.Image {
+// RedactSource hides any credentials in the source URL of an image record.
+func RedactSource(i *argonv1.Image) *argonv1.Image {
 	if source := fetch.Redact(i.GetSource()); source != i.GetSource() {
 		i = proto.CloneOf(i)
 		i.Source = source

@@ -55,7 +55,7 @@ func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.Checkpoint
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CheckpointMachineResponse{Checkpoint: checkpointView(st, st.Checkpoints.Get(c.GetMeta().GetId()))}, nil
+	return &argonv1.CheckpointMachineResponse{Checkpoint: CheckpointView(st, st.Checkpoints.Get(c.GetMeta().GetId()))}, nil
 }
 
 // requestCheckpoint creates a pending checkpoint and the volume for its memory.
@@ -403,7 +403,7 @@ func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheck
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListCheckpointsResponse{Checkpoints: ops.MapViews(st, list, checkpointView), NextPageToken: next}, nil
+	return &argonv1.ListCheckpointsResponse{Checkpoints: ops.MapViews(st, list, CheckpointView), NextPageToken: next}, nil
 }
 
 // GetCheckpoint returns the named checkpoint.
@@ -416,7 +416,7 @@ func (s Checkpoints) GetCheckpoint(ctx context.Context, req *argonv1.GetCheckpoi
 	if !ok {
 		return nil, ops.NotFound("checkpoint", req.GetName())
 	}
-	return &argonv1.GetCheckpointResponse{Checkpoint: checkpointView(st, c)}, nil
+	return &argonv1.GetCheckpointResponse{Checkpoint: CheckpointView(st, c)}, nil
 }
 
 // RemoveCheckpoint removes a checkpoint. It returns once no machine can resume from the checkpoint.
@@ -451,7 +451,8 @@ func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCh
 	return &argonv1.RemoveCheckpointResponse{}, nil
 }
 
-func checkpointView(st *catalog.State, c *argonv1.Checkpoint) *argonv1.CheckpointView {
+// CheckpointView returns the API view of a checkpoint.
+func CheckpointView(st *catalog.State, c *argonv1.Checkpoint) *argonv1.CheckpointView {
 	c = proto.CloneOf(c)
 	c.Machine = apiview.WithoutSecrets(c.GetMachine())
 	return &argonv1.CheckpointView{

@@ -106,3 +106,30 @@ func (s Machines) CancelMigration(ctx context.Context, req *argonv1.CancelMigrat
 	}
 	return &argonv1.CancelMigrationResponse{Machine: view}, nil
 }
+
+// ListMigrationTargets reports for every server whether a machine can be live-migrated to it. It
+// fails like MigrateMachine if the machine cannot be migrated at all.
+func (s Machines) ListMigrationTargets(ctx context.Context, req *argonv1.ListMigrationTargetsRequest) (*argonv1.ListMigrationTargetsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	m, ok := ops.ByName(&st.Machines, req.GetName())
+	if !ok || record.IsContainer(m) {
+		return nil, ops.NotFound("machine", req.GetName())
+	}
+	if err := checkMigratable(st, m); err != nil {
+		return nil, err
+	}
+	preferred, _ := migrationTarget(st, m, "") // If no server fits, the obstacles give the reasons.
+	res := &argonv1.ListMigrationTargetsResponse{}
+	for _, server := range ops.SortedRecords(&st.Servers) {
+		id := server.GetMeta().GetId()
+		target := &argonv1.MigrationTarget{Server: server.GetMeta().GetName(), Zone: server.GetZone(), Preferred: id == preferred}
+		if err := machines.CanReceive(st, m, id); err != nil {
+			target.Obstacle = err.Error()
+		}
+		res.Targets = append(res.Targets, target)
+	}
+	return res, nil
+}

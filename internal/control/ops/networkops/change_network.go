@@ -48,7 +48,7 @@ func (s Networks) SetNetwork(ctx context.Context, req *argonv1.SetNetworkRequest
 	if n == nil {
 		return nil, ops.NotFound("network", req.GetName())
 	}
-	return &argonv1.SetNetworkResponse{Network: networkView(st, n)}, nil
+	return &argonv1.SetNetworkResponse{Network: NetworkView(st, n)}, nil
 }
 
 // alterNetwork returns a copy of a network with the requested changes.

@@ -79,7 +79,7 @@ func (s Firewall) write(ctx context.Context, name string, plan func(*catalog.Sta
 		return nil, err
 	}
 	r, err := ruleOf(st, ops.AnyRevision(name))
-	return ruleView(st, r), err
+	return RuleView(st, r), err
 }
 
 func (s Firewall) ListFirewallRules(ctx context.Context, req *argonv1.ListFirewallRulesRequest) (*argonv1.ListFirewallRulesResponse, error) {
@@ -100,7 +100,7 @@ func (s Firewall) ListFirewallRules(ctx context.Context, req *argonv1.ListFirewa
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListFirewallRulesResponse{Rules: ops.MapViews(st, list, ruleView), NextPageToken: next}, nil
+	return &argonv1.ListFirewallRulesResponse{Rules: ops.MapViews(st, list, RuleView), NextPageToken: next}, nil
 }
 
 func (s Firewall) GetFirewallRule(ctx context.Context, req *argonv1.GetFirewallRuleRequest) (*argonv1.GetFirewallRuleResponse, error) {
@@ -112,7 +112,7 @@ func (s Firewall) GetFirewallRule(ctx context.Context, req *argonv1.GetFirewallR
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.GetFirewallRuleResponse{Rule: ruleView(st, r)}, nil
+	return &argonv1.GetFirewallRuleResponse{Rule: RuleView(st, r)}, nil
 }
 
 // RemoveFirewallRule deletes a rule. Servers then stop enforcing it.
@@ -144,7 +144,8 @@ func networkOf(st *catalog.State, r *argonv1.FirewallRule) string {
 	return cmp.Or(st.Networks.Get(r.GetSpec().GetNetworkId()).GetMeta().GetName(), r.GetSpec().GetNetworkId())
 }
 
-func ruleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleView {
+// RuleView returns the API view of a firewall rule.
+func RuleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleView {
 	if r == nil {
 		return nil
 	}

@@ -66,7 +66,7 @@ func (s FloatingIPs) change(ctx context.Context, plan func(*ops.Parts, *catalog.
 	if now := st.FloatingIPs.Get(a.GetMeta().GetId()); now != nil {
 		a = now
 	}
-	return floatingIPView(st, a), nil
+	return FloatingIPView(st, a), nil
 }
 
 func planFloatingIP(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*argonv1.FloatingIP, *argonv1.Machine, error) {
@@ -215,7 +215,8 @@ func checkAddressPorts(is ops.Resource, ports []*argonv1.FloatingIPPort) error {
 	return nil
 }
 
-func floatingIPView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingIPView {
+// FloatingIPView returns the API view of a floating IP.
+func FloatingIPView(st *catalog.State, a *argonv1.FloatingIP) *argonv1.FloatingIPView {
 	n, m := st.Networks.Get(a.GetSpec().GetNetworkId()), st.Machines.Get(a.GetSpec().GetTo().GetMachineId())
 	v := &argonv1.FloatingIPView{FloatingIp: a, Network: n.GetMeta().GetName(), Machine: m.GetMeta().GetName(), UnavailableServers: serversWithout(st, n.GetSpec().GetBridged())}
 	on := m.GetAssignment().GetServerId()
@@ -259,7 +260,7 @@ func (s FloatingIPs) ListFloatingIPs(ctx context.Context, req *argonv1.ListFloat
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListFloatingIPsResponse{FloatingIps: ops.MapViews(st, list, floatingIPView), NextPageToken: next}, nil
+	return &argonv1.ListFloatingIPsResponse{FloatingIps: ops.MapViews(st, list, FloatingIPView), NextPageToken: next}, nil
 }
 
 func (s FloatingIPs) GetFloatingIP(ctx context.Context, req *argonv1.GetFloatingIPRequest) (*argonv1.GetFloatingIPResponse, error) {
@@ -271,7 +272,7 @@ func (s FloatingIPs) GetFloatingIP(ctx context.Context, req *argonv1.GetFloating
 	if !ok {
 		return nil, ops.NotFound("floating-ip", req.GetName())
 	}
-	return &argonv1.GetFloatingIPResponse{FloatingIp: floatingIPView(st, a)}, nil
+	return &argonv1.GetFloatingIPResponse{FloatingIp: FloatingIPView(st, a)}, nil
 }
 
 // SetFloatingIP reassigns a floating IP, and returns once that is recorded. The new target's server

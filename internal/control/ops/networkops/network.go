@@ -50,7 +50,7 @@ func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkR
 	if now := st.Networks.Get(n.GetMeta().GetId()); now != nil {
 		n = now
 	}
-	return &argonv1.CreateNetworkResponse{Network: networkView(st, n)}, nil
+	return &argonv1.CreateNetworkResponse{Network: NetworkView(st, n)}, nil
 }
 
 func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1.Network, error) {
@@ -180,7 +180,8 @@ func freeVNI(st *catalog.State) (uint32, error) {
 	return 0, ops.Errorf(ops.ReasonTooMany, "maximum number of networks reached")
 }
 
-func networkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
+// NetworkView returns the API view of a network.
+func NetworkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
 	v := &argonv1.NetworkView{Network: n, Interfaces: uint32(len(members(st, n)))}
 	if o := n.GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
 		v.Warnings = []string{unencryptedWarning}
@@ -234,7 +235,7 @@ func (s Networks) ListNetworks(ctx context.Context, req *argonv1.ListNetworksReq
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListNetworksResponse{Networks: ops.MapViews(st, list, networkView), NextPageToken: next}, nil
+	return &argonv1.ListNetworksResponse{Networks: ops.MapViews(st, list, NetworkView), NextPageToken: next}, nil
 }
 
 func (s Networks) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest) (*argonv1.GetNetworkResponse, error) {
@@ -246,7 +247,7 @@ func (s Networks) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest
 	if !ok {
 		return nil, ops.NotFound("network", req.GetName())
 	}
-	return &argonv1.GetNetworkResponse{Network: networkView(st, n), Members: members(st, n)}, nil
+	return &argonv1.GetNetworkResponse{Network: NetworkView(st, n), Members: members(st, n)}, nil
 }
 
 // RemoveNetwork deletes the network's record. Servers then tear down their parts of it.

@@ -82,7 +82,7 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 	if !ok {
 		return nil, ops.NotFound("secret", name)
 	}
-	return &argonv1.SetSecretResponse{Secret: secretView(st, now), Unchanged: same}, nil
+	return &argonv1.SetSecretResponse{Secret: SecretView(st, now), Unchanged: same}, nil
 }
 
 // checkNotStoreKey returns an error if a secret holds the key of a Ceph store.
@@ -156,11 +156,11 @@ func (s Secrets) ListSecrets(ctx context.Context, req *argonv1.ListSecretsReques
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListSecretsResponse{Secrets: ops.MapViews(st, list, secretView), NextPageToken: next}, nil
+	return &argonv1.ListSecretsResponse{Secrets: ops.MapViews(st, list, SecretView), NextPageToken: next}, nil
 }
 
-// secretView returns a secret as the API presents it, without the secret's values.
-func secretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
+// SecretView returns a secret as the API presents it, without the secret's values.
+func SecretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
 	s = proto.CloneOf(s)
 	for _, v := range s.GetValues() {
 		v.Ciphertext = nil

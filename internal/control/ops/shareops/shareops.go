@@ -163,7 +163,7 @@ func (s Shares) ListShares(ctx context.Context, req *argonv1.ListSharesRequest) 
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListSharesResponse{Shares: ops.MapViews(st, list, view), NextPageToken: next}, nil
+	return &argonv1.ListSharesResponse{Shares: ops.MapViews(st, list, View), NextPageToken: next}, nil
 }
 
 // GetShare returns a share.

@@ -16,11 +16,11 @@ func viewNamed(st *catalog.State, name string) (*argonv1.ShareView, error) {
 	if g == nil {
 		return nil, ops.NotFound(kind, name)
 	}
-	return view(st, g), nil
+	return View(st, g), nil
 }
 
-// view returns the API form of a share, given its app record.
-func view(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
+// View returns the API form of a share, given its app record.
+func View(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
 	name, spec := g.GetMeta().GetName(), specOf(st, g)
 	v := &argonv1.ShareView{
 		Meta: g.GetMeta(), Spec: spec, Volume: volumeName(g), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),

@@ -51,7 +51,7 @@ func (s Stores) CreateStore(ctx context.Context, req *argonv1.CreateStoreRequest
 	id := store.GetMeta().GetId()
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, catalog.KindStore, id, req.GetName(), "store-created", "created")
 	return &argonv1.CreateStoreResponse{
-		Store: view(st, cmp.Or(st.Stores.Get(id), store)), Warnings: append(storeWarnings(store), clientWarnings(st)...),
+		Store: View(st, cmp.Or(st.Stores.Get(id), store)), Warnings: append(storeWarnings(store), clientWarnings(st)...),
 	}, nil
 }
 

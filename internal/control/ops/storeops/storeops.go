@@ -35,7 +35,7 @@ func (s Stores) ListStores(ctx context.Context, req *argonv1.ListStoresRequest) 
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListStoresResponse{Stores: ops.MapViews(st, list, view), NextPageToken: next}, nil
+	return &argonv1.ListStoresResponse{Stores: ops.MapViews(st, list, View), NextPageToken: next}, nil
 }
 
 // GetStore returns one store.
@@ -48,10 +48,11 @@ func (s Stores) GetStore(ctx context.Context, req *argonv1.GetStoreRequest) (*ar
 	if !ok {
 		return nil, ops.NotFound(catalog.KindStore, req.GetName())
 	}
-	return &argonv1.GetStoreResponse{Store: view(st, store)}, nil
+	return &argonv1.GetStoreResponse{Store: View(st, store)}, nil
 }
 
-func view(st *catalog.State, s *argonv1.Store) *argonv1.StoreView {
+// View returns the API view of a store.
+func View(st *catalog.State, s *argonv1.Store) *argonv1.StoreView {
 	name, d := s.GetMeta().GetName(), s.GetDeployment()
 	v := &argonv1.StoreView{
 		Store: s, Spec: &argonv1.StoreSpec{Type: s.GetType(), Replicas: d.GetReplicas()}, IsDefault: st.Cluster.GetSettings().GetDefaultStore() == name,
@@ -118,7 +119,7 @@ func (s Stores) change(ctx context.Context, name string, edit func(*catalog.Stat
 	if err != nil {
 		return nil, err
 	}
-	return view(st, cmp.Or(st.Stores.Get(next.GetMeta().GetId()), next)), nil
+	return View(st, cmp.Or(st.Stores.Get(next.GetMeta().GetId()), next)), nil
 }
 
 // SetStore changes a store's key, the replicas of a deployed store, or the monitors of an external one.
