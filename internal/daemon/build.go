@@ -34,6 +34,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
+	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
@@ -82,6 +83,7 @@ type memberParts struct {
 	replicas  *replica.Disks
 	appImages imagestore.Apps
 	disks     *storage.Disks
+	history   *history.Recorder
 	peers     *peer.Clients
 	mirror    *mirror.Store
 	rbd       *rbd.Store
@@ -158,6 +160,8 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.ports = s.newPorts(m)
 	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
+	usage := s.newMeter(m, served)
+	m.history = &history.Recorder{ServerID: id, Path: s.paths.history(), State: m.view.State, Read: usage.Counters, Peer: m.peers.Metrics, Log: s.Log}
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{
 		ServerID: id, ClusterID: clusterID, Replicas: m.replicas,
@@ -193,7 +197,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Identity:    shutdown.Run{DaemonID: s.member.Lease.RunID, StartID: s.startID},
 		Volumes:     volumes,
 		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
-		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), s.newMeter(m, served), func() []*argonv1.ShareUsage { return m.apps.ShareUsage() }),
+		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), usage, func() []*argonv1.ShareUsage { return m.apps.ShareUsage() }),
 		Images:      imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
 		RBD:         m.rbd,
 		Ports:       m.guestPorts,
@@ -217,7 +221,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		PeerTLS: s.member.PeerTLS, Pending: s.member.Pending(), HasConfinedCertificate: s.member.Confined, Log: s.Log,
 	})
 	m.data = s.newDataPort(m, clusterID)
-	s.metrics.Add(served, metrics.Parts{
+	s.metrics.Add(served, metrics.Usage{ServerID: id, State: m.view.State, Read: usage.Counters}, metrics.Parts{
 		ServerID: id, State: m.view.State, Behind: m.view.Behind,
 		Load: m.agent.Load, Events: m.events.Len, Fencing: m.fence.Stats,
 	})
@@ -260,9 +264,6 @@ func (s *server) candidate() leadership.Candidate {
 }
 
 func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter {
-	if s.guests == nil {
-		return nil
-	}
 	domains, _ := s.xen.(hypervisor.Accountant)
 	return meter.New(m.serverID, s.guests, domains, m.view.State, volumes)
 }
@@ -384,6 +385,7 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, Secrets: m.secrets.Keys(),
 		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
 		Consoles:  backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
+		History:   m.history,
 		Guests:    backend.Guests{Agent: m.agent},
 		Instances: backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},
 		RunID:     s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {

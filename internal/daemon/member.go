@@ -128,6 +128,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return m.networks.RunReleases(ctx, m.store) },
 		func(ctx context.Context) error { return s.keepLastKnown(ctx, m) },
 		m.observer.Run,
+		m.history.Run,
 		m.agent.Arrive,
 		m.secrets.Run,
 		func(ctx context.Context) error { return s.runCephNode(ctx, m) },

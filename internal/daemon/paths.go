@@ -42,6 +42,7 @@ func (p paths) spool() string        { return filepath.Join(p.dir, "spool") }
 func (p paths) kernel() string       { return filepath.Join(p.dir, "kernel") }
 func (p paths) apps() string         { return filepath.Join(p.dir, "apps") }
 func (p paths) nics() string         { return filepath.Join(p.dir, "nics.json") }
+func (p paths) history() string      { return filepath.Join(p.dir, "usage-history") }
 func (p paths) leftovers() string    { return filepath.Join(p.dir, "leftovers") }
 func (p paths) wireguardKey() string { return filepath.Join(p.dir, "wireguard.key") }
 

@@ -75,6 +75,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewAppServiceHandler(appHandler{a}, options...))
 	mux.Handle(argonv1connect.NewShareServiceHandler(shareHandler{a}, options...))
 	mux.Handle(argonv1connect.NewStoreServiceHandler(storeHandler{a}, options...))
+	mux.Handle(argonv1connect.NewMetricsServiceHandler(metricsHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
 	mux.Handle(argonv1connect.NewWatchServiceHandler(watchHandler{a}, options...))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{a}, options...))

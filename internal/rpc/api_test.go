@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -29,6 +30,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -155,6 +157,10 @@ func newFixture(t *testing.T) *fixture {
 		Members: fakeMembers{}, Volumes: &fakeVolumes{}, Consoles: fakeConsoles{}, Guests: &fakeGuests{}, Now: time.Now, Log: log,
 		Lost:    func() map[string]time.Time { return nil },
 		HasKeys: func(context.Context, string) (bool, error) { return false, nil },
+		History: &history.Recorder{
+			ServerID: "A", State: w.view.State, Log: log,
+			Peer: func(string) (argonv1connect.MetricsServiceClient, error) { return nil, net.ErrClosed },
+		},
 	}
 	for _, name := range []string{"a", "b"} {
 		w.addServer(name)

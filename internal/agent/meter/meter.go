@@ -18,10 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
-	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// Meter measures the workloads on this server. A server that runs no workloads has a nil Meter.
+// Meter measures this server and its workloads.
 type Meter struct {
 	serverID string
 	runner   proc.Runner
@@ -33,7 +32,7 @@ type Meter struct {
 	network, writes host.Rates
 }
 
-// New returns a Meter for the workloads that runner lists, and for those of domains, which may be
+// New returns a Meter for the workloads that runner lists, and for those of domains. Both may be
 // nil.
 func New(serverID string, runner proc.Runner, domains hypervisor.Accountant, state func() *catalog.State, volumes *metrics.Volumes) *Meter {
 	return &Meter{serverID: serverID, runner: runner, domains: domains, state: state, volumes: volumes}
@@ -44,7 +43,23 @@ const workTimeout = time.Second
 
 // Measure returns the recent average usage of each running workload.
 func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), workTimeout)
+	used, err := w.readGuests(context.Background())
+	if err != nil {
+		return nil, err
+	}
+	devices, err := hostnic.ReadTraffic()
+	if err != nil {
+		return nil, err
+	}
+	return w.usage(time.Now(), used, devices), nil
+}
+
+// readGuests returns the CPU and memory usage of the running workloads, by ID.
+func (w *Meter) readGuests(ctx context.Context) (map[string]cgroup.Usage, error) {
+	if w.runner == nil {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, workTimeout)
 	defer cancel()
 	running, err := w.runner.List(ctx)
 	if err != nil {
@@ -69,25 +84,15 @@ func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {
 			used[machine.MachineOf(id)] = u
 		}
 	}
-	devices, err := hostnic.TrafficBytes()
-	if err != nil {
-		return nil, err
-	}
-	return w.usage(time.Now(), used, devices), nil
+	return used, nil
 }
 
 // usage computes average rates from the per-workload and per-device counters.
-func (w *Meter) usage(now time.Time, used map[string]cgroup.Usage, devices map[string]uint64) (list []*argonv1.WorkloadUsage) {
+func (w *Meter) usage(now time.Time, used map[string]cgroup.Usage, devices map[string]hostnic.Traffic) (list []*argonv1.WorkloadUsage) {
 	worked, carried, written := map[string]time.Duration{}, map[string]uint64{}, map[string]uint64{}
 	for id, u := range used {
-		worked[id] = u.CPU
-		spec := w.state().Machines.Get(id).GetSpec()
-		for _, i := range spec.GetNetworks() {
-			carried[id] += devices[layout.TapName(id, i.GetMac())]
-		}
-		for _, volumeID := range spec.GetVolumeIds() {
-			written[id] += w.volumes.Written(volumeID)
-		}
+		c := w.workloadCounters(id, u, devices)
+		worked[id], carried[id], written[id] = u.CPU, c.ReceivedBytes+c.SentBytes, c.DiskWrittenBytes
 	}
 	percent, network, writes := w.work.Percent(now, worked), w.network.PerSecond(now, carried), w.writes.PerSecond(now, written)
 	for _, id := range slices.Sorted(maps.Keys(percent)) {

@@ -10,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -24,7 +25,7 @@ func TestWorkloadUsage(t *testing.T) {
 		w.volumes.Open(id).Wrote(1000)
 	}
 	got := w.usage(now.Add(10*time.Second), map[string]cgroup.Usage{"m": {CPU: time.Second, MemoryBytes: 7}},
-		map[string]uint64{layout.TapName("m", "a"): 100, layout.TapName("m", "b"): 200, "eth0": 5000})
+		map[string]hostnic.Traffic{layout.TapName("m", "a"): {SentBytes: 100}, layout.TapName("m", "b"): {ReceivedBytes: 200}, "eth0": {SentBytes: 5000}})
 	want := &argonv1.WorkloadUsage{MachineId: "m", CpuPercent: 10, MemoryBytes: 7, NetworkBytesPerSecond: 30, WrittenBytesPerSecond: 200}
 	if len(got) != 1 || !proto.Equal(got[0], want) {
 		t.Errorf("got %v, want %v", got, want)

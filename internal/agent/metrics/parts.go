@@ -35,8 +35,8 @@ var (
 	guests           = desc("argon_guests", "Number of guest processes on this server.")
 	machines         = desc("argon_machines", "Number of machines assigned to this server, by state.", "state")
 	appInstances     = desc("argon_app_instances", "Number of app instances assigned to this server, by state.", "state")
-	appInstanceState = desc("argon_app_instance_state", "1 for the current state of an app instance on this server.", "app", "app_instance", "state")
-	machineState     = desc("argon_machine_state", "1 for the current state of a machine on this server.", "machine", "state")
+	appInstanceState = desc("argon_app_instance_state", "1 for the current state of an app instance on this server.", "project", "app", "app_instance", "state")
+	machineState     = desc("argon_machine_state", "1 for the current state of a machine on this server.", "project", "machine", "state")
 	lapses           = desc("argon_lease_lapses_total", "Number of times that the server lost its lease and regained it.")
 	lapsedSeconds    = desc("argon_lease_lapsed_seconds_total", "Total time from losing the lease until the server's guests were resumed or killed.")
 	lapsedGuests     = desc("argon_lease_lapse_guests_total", "Number of guests that outlived a lease, by what happened to them.", "outcome")
@@ -47,9 +47,9 @@ var (
 	storeHealth      = desc("argon_store_health", "Health of a Ceph store: 0 unknown, 1 healthy, 2 degraded, 3 unavailable.", "store")
 	storeUsed        = desc("argon_store_used_bytes", "Data in a Ceph store, excluding redundant copies.", "store")
 	storeAvailable   = desc("argon_store_available_bytes", "Space left for data in a Ceph store.", "store")
-	shareUsed        = desc("argon_share_used_bytes", "Used space of a share that this server serves.", "share")
-	shareSize        = desc("argon_share_size_bytes", "Size of the file system of a share that this server serves.", "share")
-	shareFiles       = desc("argon_share_files", "Number of inodes in use in a share that this server serves.", "share")
+	shareUsed        = desc("argon_share_used_bytes", "Used space of a share that this server serves.", "project", "share")
+	shareSize        = desc("argon_share_size_bytes", "Size of the file system of a share that this server serves.", "project", "share")
+	shareFiles       = desc("argon_share_files", "Number of inodes in use in a share that this server serves.", "project", "share")
 )
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series
@@ -86,9 +86,10 @@ func (p Parts) Collect(out chan<- prometheus.Metric) {
 		out <- gauge(diskFree, u.GetFreeBytes())
 		out <- gauge(diskSize, u.GetTotalBytes())
 		for _, s := range u.GetShares() {
-			out <- gauge(shareUsed, s.GetUsedBytes(), s.GetName())
-			out <- gauge(shareSize, s.GetTotalBytes(), s.GetName())
-			out <- gauge(shareFiles, s.GetFiles(), s.GetName())
+			project := record.ProjectName(s.GetProject())
+			out <- gauge(shareUsed, s.GetUsedBytes(), project, s.GetName())
+			out <- gauge(shareSize, s.GetTotalBytes(), project, s.GetName())
+			out <- gauge(shareFiles, s.GetFiles(), project, s.GetName())
 		}
 	}
 }
@@ -118,11 +119,11 @@ func (p Parts) machines(st *catalog.State, load agent.Load, out chan<- prometheu
 		state := stateLabel(m.GetStatus().GetState())
 		if c := m.GetInstanceOf(); c != nil {
 			instanceCount[state]++
-			out <- gauge(appInstanceState, 1, c.GetApp(), m.GetMeta().GetName(), state)
+			out <- gauge(appInstanceState, 1, projectLabel(m), c.GetApp(), m.GetMeta().GetName(), state)
 			continue
 		}
 		count[state]++
-		out <- gauge(machineState, 1, m.GetMeta().GetName(), state)
+		out <- gauge(machineState, 1, projectLabel(m), m.GetMeta().GetName(), state)
 	}
 	// Export every state, so that alerting rules see 0 instead of a missing series.
 	for n := range argonv1.MachineState_name {

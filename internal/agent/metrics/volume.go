@@ -44,7 +44,7 @@ type Volume struct {
 	id   string
 	took [volume.OpFlush + 1]prometheus.Histogram // indexed by operation; nil if not measured
 
-	written atomic.Uint64
+	read, written atomic.Uint64
 
 	mu       sync.Mutex
 	attached Attached // nil until Attach is called
@@ -87,17 +87,20 @@ func (v *Volume) Took(op volume.Op, d time.Duration) {
 	}
 }
 
+// Read records the size of a read.
+func (v *Volume) Read(bytes uint64) { v.read.Add(bytes) }
+
 // Wrote records the size of a write.
 func (v *Volume) Wrote(bytes uint64) { v.written.Add(bytes) }
 
-// Written returns the number of bytes written to a volume since it was opened on this server.
-func (v *Volumes) Written(id string) uint64 {
+// Transferred returns the bytes read from and written to a volume since it was opened on this server.
+func (v *Volumes) Transferred(id string) (read, written uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if one := v.open[id]; one != nil {
-		return one.written.Load()
+		return one.read.Load(), one.written.Load()
 	}
-	return 0
+	return 0, 0
 }
 
 // Attach adds an attachment's status to the volume's metrics.
@@ -108,11 +111,11 @@ func (v *Volume) Attach(a Attached) {
 }
 
 var (
-	volumeWaiting = desc("argon_volume_waiting", "1 while requests to the volume are waiting for replicas, disk space or a rollback.", "volume")
-	volumeWanted  = desc("argon_volume_replicas_desired", "Desired number of replicas of the volume.", "volume")
-	volumeInSync  = desc("argon_volume_replicas_in_sync", "Number of replicas that have every acknowledged write.", "volume")
-	volumeChanges = desc("argon_volume_in_sync_changes_total", "Number of replicas that entered or left the in-sync set since the volume was attached.", "volume", "change")
-	volumeResync  = desc("argon_volume_resync_bytes_total", "Bytes copied to stale or new replicas since the volume was attached.", "volume")
+	volumeWaiting = desc("argon_volume_waiting", "1 while requests to the volume are waiting for replicas, disk space or a rollback.", "project", "volume")
+	volumeWanted  = desc("argon_volume_replicas_desired", "Desired number of replicas of the volume.", "project", "volume")
+	volumeInSync  = desc("argon_volume_replicas_in_sync", "Number of replicas that have every acknowledged write.", "project", "volume")
+	volumeChanges = desc("argon_volume_in_sync_changes_total", "Number of replicas that entered or left the in-sync set since the volume was attached.", "project", "volume", "change")
+	volumeResync  = desc("argon_volume_resync_bytes_total", "Bytes copied to stale or new replicas since the volume was attached.", "project", "volume")
 )
 
 func desc(name, help string, labels ...string) *prometheus.Desc {
@@ -140,10 +143,10 @@ func (v *Volumes) Collect(out chan<- prometheus.Metric) {
 }
 
 func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
-	name := of.GetMeta().GetName()
+	project, name := projectLabel(of), of.GetMeta().GetName()
 	for _, h := range v.took {
 		if h != nil {
-			prometheus.WrapCollectorWith(prometheus.Labels{"volume": name}, h).Collect(out)
+			prometheus.WrapCollectorWith(prometheus.Labels{"project": project, "volume": name}, h).Collect(out)
 		}
 	}
 	v.mu.Lock()
@@ -156,9 +159,9 @@ func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
 	if attached.Status().GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING {
 		waiting = 0
 	}
-	out <- gauge(volumeWaiting, waiting, name)
-	out <- gauge(volumeWanted, of.GetDesiredReplicas(), name)
-	out <- gauge(volumeInSync, len(record.InSyncSet(of)), name)
+	out <- gauge(volumeWaiting, waiting, project, name)
+	out <- gauge(volumeWanted, of.GetDesiredReplicas(), project, name)
+	out <- gauge(volumeInSync, len(record.InSyncSet(of)), project, name)
 	if movable, ok := attached.(interface{ Unwrap() volume.Attachment }); ok {
 		attached = movable.Unwrap()
 	}
@@ -167,9 +170,9 @@ func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
 		return
 	}
 	counters := copied.Counters()
-	out <- counter(volumeChanges, counters.Entered, name, "entered")
-	out <- counter(volumeChanges, counters.Left, name, "left")
-	out <- counter(volumeResync, counters.Resynced, name)
+	out <- counter(volumeChanges, counters.Entered, project, name, "entered")
+	out <- counter(volumeChanges, counters.Left, project, name, "left")
+	out <- counter(volumeResync, counters.Resynced, project, name)
 }
 
 type number interface {

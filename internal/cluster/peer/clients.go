@@ -173,6 +173,17 @@ func (p *Clients) Images(serverID string) (argonv1connect.ImageServiceClient, er
 	return argonv1connect.NewImageServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
+// Metrics returns a client for a server's MetricsService.
+func (p *Clients) Metrics(serverID string) (argonv1connect.MetricsServiceClient, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	// Most responses are empty, and compressing one costs more than the rest of the call.
+	uncompressed := connect.WithAcceptCompression("gzip", nil, nil)
+	return argonv1connect.NewMetricsServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse), uncompressed), nil
+}
+
 // SecretsAt returns a client for the secret service of s.
 func (p *Clients) SecretsAt(s *argonv1.Server) argonv1connect.SecretServiceClient {
 	c := p.apiOf(s)

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host/logfile"
@@ -64,6 +65,8 @@ type Parts struct {
 	RunID string
 	// HasKeys reports whether an app has stored any keys or queues in the cluster services.
 	HasKeys func(ctx context.Context, appID string) (bool, error)
+	// History holds the resource usage of the last day.
+	History *history.Recorder
 	// Ledgers tracks the free capacity of the servers.
 	Ledgers *placement.Ledgers
 	// Lost returns the servers that are considered failed, each with the time at which this server

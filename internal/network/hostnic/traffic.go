@@ -2,6 +2,7 @@ package hostnic
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"strconv"
 	"strings"
@@ -9,20 +10,27 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// TrafficBytes returns the total bytes sent and received by each network device of this host, by
-// name.
-func TrafficBytes() (map[string]uint64, error) {
+// Traffic holds the counters of a network device.
+type Traffic struct {
+	ReceivedBytes, SentBytes uint64
+	// Physical is false for bridges, bonds, tunnels, loopback and other virtual devices.
+	Physical bool
+}
+
+// ReadTraffic returns the counters of each network device of this host, by name.
+func ReadTraffic() (map[string]Traffic, error) {
 	links, err := retryDump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list network devices: %w", err)
 	}
-	bytes := map[string]uint64{}
+	devices := map[string]Traffic{}
 	for _, l := range links {
 		if s := l.Attrs().Statistics; s != nil {
-			bytes[l.Attrs().Name] = s.RxBytes + s.TxBytes
+			physical := l.Type() == "device" && l.Attrs().Flags&net.FlagLoopback == 0
+			devices[l.Attrs().Name] = Traffic{ReceivedBytes: s.RxBytes, SentBytes: s.TxBytes, Physical: physical}
 		}
 	}
-	return bytes, nil
+	return devices, nil
 }
 
 // Speed returns a NIC's link speed in bytes per second in each direction. It returns 0 if the speed

@@ -238,6 +238,9 @@ func (c *conn) accept(h proto.Request) (*request, error) {
 		if h.Command == proto.CmdRead {
 			r.dev.Data = (*r.buf)[:h.Len]
 		}
+		if h.Command == proto.CmdRead && c.server.opts.ObserveRead != nil {
+			c.server.opts.ObserveRead(uint64(h.Len))
+		}
 		if h.Command == proto.CmdWrite && c.server.opts.ObserveWrite != nil {
 			c.server.opts.ObserveWrite(uint64(h.Len))
 		}

@@ -50,10 +50,10 @@ type Options struct {
 	// ObserveLatency is called with the device latency of each request. It may be called from any
 	// goroutine and must not block. May be nil.
 	ObserveLatency func(op volume.Op, d time.Duration)
-	// ObserveWrite is called with the size in bytes of each write. It may be called from any
-	// goroutine and must not block. May be nil.
-	ObserveWrite func(bytes uint64)
-	Log          *slog.Logger
+	// ObserveRead and ObserveWrite are called with the size in bytes of each read and write. They may
+	// be called from any goroutine and must not block. May be nil.
+	ObserveRead, ObserveWrite func(bytes uint64)
+	Log                       *slog.Logger
 }
 
 // Server serves one export on one socket.
