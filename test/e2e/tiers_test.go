@@ -54,6 +54,8 @@ var longTier = []string{
 	"TestRedundantNetworks",
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
+	// These tests wait for several sampling or notification intervals.
+	"TestUsageHistory",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover",
 }

@@ -15,13 +15,14 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
-	_ "go.etcd.io/etcd/server/v3/embed" // registers etcd's metrics as a side effect
+	_ "go.etcd.io/etcd/server/v3/embed"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/fence"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
@@ -42,8 +43,8 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	t.Helper()
 	st = catalog.NewState()
 	st.Revision = 7
-	st.Servers.Put("S", &argonv1.Server{Disks: []*argonv1.Disk{{Problem: "it is gone"}}, Roles: record.AllRoles()})
-	st.Usage.Put("S", &argonv1.Usage{Shares: []*argonv1.ShareUsage{{Name: "home"}}, FreeBytes: 5, TotalBytes: 10})
+	st.Servers.Put("S", &argonv1.Server{Meta: &argonv1.Meta{Name: "s1"}, Disks: []*argonv1.Disk{{Problem: "it is gone"}}, Roles: record.AllRoles()})
+	st.Usage.Put("S", &argonv1.Usage{Shares: []*argonv1.ShareUsage{{Name: "home"}, {Name: "home", Project: "team"}}, FreeBytes: 5, TotalBytes: 10})
 	st.Stores.Put("B", &argonv1.Store{Meta: &argonv1.Meta{Name: "big"}})
 	st.Volumes.Put("V", &argonv1.Volume{
 		Meta: &argonv1.Meta{Name: "db"}, DesiredReplicas: 2,
@@ -53,7 +54,7 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 		Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PAUSED},
 	})
 	st.Machines.Put("C", &argonv1.Machine{
-		Meta: &argonv1.Meta{Name: "shop-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{App: "shop", Number: 1},
+		Meta: &argonv1.Meta{Name: "shop-1", Project: "team"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{App: "shop", Number: 1},
 		Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
 	})
 	state := func() *catalog.State { return st }
@@ -63,6 +64,9 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 		Fencing: func(context.Context) fence.Stats { return fence.Stats{Lapses: 1, Resumed: 2, Frozen: 3} },
 		Load:    func() agent.Load { return agent.Load{Running: 1, Waiting: 2, Guests: 1, Machines: []string{"M", "C"}} },
 	})
+	s.Add(Usage{ServerID: "S", State: state, Read: func(context.Context) (map[string]history.Counters, error) {
+		return map[string]history.Counters{"S": {MemoryBytes: 9}, "C": {CPUSeconds: 1.5}}, nil
+	}})
 	t.Cleanup(s.RegisterLeader(func() int { return 4 }, func() map[string]int { return map[string]int{"data": 2} }))
 	return s, served, st
 }
@@ -101,23 +105,26 @@ func TestExportedMetrics(t *testing.T) {
 		`argon_lease_lapses_total 1`,
 		`argon_lease_lapse_guests_total{outcome="resumed"} 2`,
 		`argon_guests_frozen 3`,
-		`argon_volume_request_duration_seconds_bucket{op="write",volume="db",le="0.001"} 0`,
-		`argon_volume_request_duration_seconds_bucket{op="write",volume="db",le="0.005"} 1`,
-		`argon_volume_request_duration_seconds_count{op="flush",volume="db"} 0`,
-		`argon_volume_waiting{volume="db"} 1`,
-		`argon_volume_replicas_desired{volume="db"} 2`,
-		`argon_volume_replicas_in_sync{volume="db"} 1`,
-		`argon_volume_in_sync_changes_total{change="left",volume="db"} 1`,
-		`argon_volume_resync_bytes_total{volume="db"} 4096`,
+		`argon_volume_request_duration_seconds_bucket{op="write",project="default",volume="db",le="0.001"} 0`,
+		`argon_volume_request_duration_seconds_bucket{op="write",project="default",volume="db",le="0.005"} 1`,
+		`argon_volume_request_duration_seconds_count{op="flush",project="default",volume="db"} 0`,
+		`argon_volume_waiting{project="default",volume="db"} 1`,
+		`argon_volume_replicas_desired{project="default",volume="db"} 2`,
+		`argon_volume_replicas_in_sync{project="default",volume="db"} 1`,
+		`argon_volume_in_sync_changes_total{change="left",project="default",volume="db"} 1`,
+		`argon_volume_resync_bytes_total{project="default",volume="db"} 4096`,
 		`argon_lease_margin_seconds_bucket{le="0"} 1`,
 		`argon_lease_margin_seconds_bucket{le="2"} 1`,
 		`argon_lease_margin_seconds_bucket{le="5"} 2`,
 		`argon_machines{state="paused"} 1`,
 		`argon_machines{state="running"} 0`,
-		`argon_machine_state{machine="web",state="paused"} 1`,
+		`argon_machine_state{machine="web",project="default",state="paused"} 1`,
 		`argon_app_instances{state="running"} 1`,
-		`argon_app_instance_state{app="shop",app_instance="shop-1",state="running"} 1`,
+		`argon_app_instance_state{app="shop",app_instance="shop-1",project="team",state="running"} 1`,
 		`argon_agent_steps{state="waiting"} 2`,
+		`argon_workload_cpu_seconds_total{app="shop",project="team",workload="shop-1"} 1.5`,
+		`argon_server_memory_bytes{server="s1"} 9`,
+		`argon_share_files{project="team",share="home"} 0`,
 		`argon_events_waiting 3`,
 		`argon_catalog_revision 7`,
 		`argon_disk_unusable 1`,
@@ -132,7 +139,7 @@ func TestExportedMetrics(t *testing.T) {
 	st.Volumes.Get("V").Meta.Name = "data"
 	st.Machines.Delete("M")
 	text = scrape(t, s, false)
-	wantLines(t, text, true, `argon_volume_waiting{volume="data"} 1`)
+	wantLines(t, text, true, `argon_volume_waiting{project="default",volume="data"} 1`)
 	if strings.Contains(text, `volume="db"`) || strings.Contains(text, `machine="web"`) {
 		t.Error("a stale name is still exported")
 	}
@@ -175,8 +182,8 @@ func TestConventions(t *testing.T) {
 
 var metricName = regexp.MustCompile(`\b(?:argon|etcd|process|go)_[a-z0-9_]+[a-z0-9]\b`)
 
-// Every documented metric is exported, and every exported Argon metric is documented.
-func TestDocumentation(t *testing.T) {
+// exportedNames returns the names of all series that a leader exports.
+func exportedNames(t *testing.T) map[string]bool {
 	s, served, _ := newTestServer(t)
 	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
 	there := map[string]bool{}
@@ -185,6 +192,28 @@ func TestDocumentation(t *testing.T) {
 			there[name] = true
 		}
 	}
+	return there
+}
+
+func TestDashboardAndAlertsUseExportedMetrics(t *testing.T) {
+	exported := exportedNames(t)
+	for _, file := range []string{"alerts.yaml", "dashboard.json"} {
+		text, err := os.ReadFile("../../../examples/monitoring/" + file)
+		names := metricName.FindAllString(string(text), -1)
+		if err != nil || len(names) == 0 {
+			t.Fatalf("found no metrics in %s: %v", file, err)
+		}
+		for _, name := range names {
+			if !exported[name] {
+				t.Errorf("%s uses %s, which is not exported", file, name)
+			}
+		}
+	}
+}
+
+// Every documented metric is exported, and every exported Argon metric is documented.
+func TestDocumentation(t *testing.T) {
+	there := exportedNames(t)
 	doc, err := os.ReadFile("../../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)

@@ -96,7 +96,8 @@ type Space struct {
 }
 
 // NewSpace returns an implementation of agentreplica.Space. The images argument is the directory of
-// the image store. The shares function returns the usage of the shares that the server serves.
+// the image store. If the meter is nil, workloads are not measured. The shares
+// function returns the usage of the shares that the server serves.
 func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter, shares func() []*argonv1.ShareUsage) Space {
 	return Space{disks, store, images, work, shares}
 }
@@ -123,9 +124,11 @@ func (s Space) Measure() (*argonv1.Usage, error) {
 		}
 	}
 	var err error
-	u.LinkBytesPerSecond = s.work.LinkSpeed()
-	if u.Workloads, err = s.work.Measure(); err != nil {
-		return nil, err
+	if s.work != nil {
+		u.LinkBytesPerSecond = s.work.LinkSpeed()
+		if u.Workloads, err = s.work.Measure(); err != nil {
+			return nil, err
+		}
 	}
 	u.ImagesBytes, err = diskUsage(s.images)
 	return u, err

@@ -1,0 +1,91 @@
+package metricsops
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/history"
+	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+// newMetrics returns the operations of the voter "a". The machine "web" runs on a, and the machine
+// "db" of the project "team" runs on the confined server "b". The token "T" can view that project.
+func newMetrics(t *testing.T) Metrics {
+	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "C", Name: "test"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta := func(name, project string) *argonv1.Meta { return &argonv1.Meta{Id: name, Name: name, Project: project} }
+	running := &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
+	ctx, txn := t.Context(), store.Txn()
+	txn.Create(&argonv1.Server{Meta: meta("a", ""), Roles: record.AllRoles(), VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER})
+	txn.Create(&argonv1.Server{Meta: meta("b", ""), Roles: []argonv1.Role{record.RoleCompute}})
+	txn.Create(&argonv1.Project{Meta: meta("team", "")})
+	txn.Create(&argonv1.User{Meta: meta("ann", ""), Spec: &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Project: "team", Role: authz.Viewer}}}})
+	txn.Create(&argonv1.Credential{Meta: meta("T", ""), UserId: "ann"})
+	txn.Create(&argonv1.Machine{Meta: meta("web", ""), Assignment: &argonv1.Assignment{ServerId: "a"}, Status: running})
+	txn.Create(&argonv1.Machine{Meta: meta("db", "team"), Assignment: &argonv1.Assignment{ServerId: "b"}, Status: running})
+	if err := txn.Commit(ctx); err != nil {
+		t.Fatal(err)
+	}
+	view := catalog.NewView(store, slog.New(slog.DiscardHandler))
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = view.Run(ctx) })
+	t.Cleanup(wg.Wait)
+	if err := view.Sync(ctx); err != nil {
+		t.Fatal(err)
+	}
+	return Metrics{&ops.Parts{View: view, Now: time.Now, History: &history.Recorder{ServerID: "a", State: view.State}}}
+}
+
+func TestServerPushesOnlyItsOwnSeries(t *testing.T) {
+	p, req, ids := newMetrics(t), &argonv1.PushSamplesRequest{}, []string{"a", "web", "unknown", "b", "db"}
+	for _, id := range ids {
+		req.Series = append(req.Series, &argonv1.Series{Id: id, Samples: []*argonv1.Sample{{}}})
+	}
+	_, err := p.PushSamples(ops.WithCaller(t.Context(), ops.Caller{Kind: ops.Server, ID: "b"}), req)
+	opstest.WantError(t, err, connect.CodePermissionDenied, "rejected 3 series")
+	stored, err := p.History.Latest(t.Context(), ids)
+	if got := slices.Sorted(maps.Keys(stored)); err != nil || !slices.Equal(got, []string{"b", "db"}) {
+		t.Errorf("stored %q with error %v, want b and db", got, err)
+	}
+}
+
+func TestQueries(t *testing.T) {
+	p := newMetrics(t)
+	for i, id := range []string{"a", "db", "web"} {
+		p.History.Store.Add(time.Now(), id, &argonv1.Sample{CpuCores: float32(i)})
+	}
+	admin, tenant := ops.WithCaller(t.Context(), ops.Caller{Kind: ops.Admin}), ops.WithCaller(t.Context(), ops.Caller{Kind: ops.Bearer, ID: "T"})
+	wantList := func(ctx context.Context, limit uint32, want ...string) {
+		t.Helper()
+		res, err := p.ListUsage(ctx, &argonv1.ListUsageRequest{Limit: limit})
+		if err != nil || !slices.EqualFunc(res.GetUsage(), want, func(v *argonv1.UsageView, name string) bool { return v.GetName() == name }) {
+			t.Errorf("got %v and error %v, want %q", res, err, want)
+		}
+	}
+	wantList(admin, 0, "web", "db")
+	wantList(admin, 1, "web")
+	wantList(ops.WithProject(admin, "team"), 0, "db")
+	wantList(tenant, 1, "db")
+	wantList(ops.WithProject(tenant, "default"), 0)
+
+	_, err := p.GetWorkloadMetrics(ops.WithProject(tenant, "team"), &argonv1.GetWorkloadMetricsRequest{Name: "web"})
+	opstest.WantError(t, err, connect.CodeNotFound, "web")
+	_, err = p.GetServerMetrics(admin, &argonv1.GetServerMetricsRequest{Name: "a", Range: durationpb.New(25 * time.Hour)})
+	opstest.WantError(t, err, connect.CodeInvalidArgument, "invalid range")
+}
