@@ -119,7 +119,7 @@ func TestResponsesHaveRemedies(t *testing.T) {
 		m.Status.Reason = reason
 		return apiview.Machine(st, m)
 	}
-	warnings := apiview.Warnings(st.Relink())
+	warnings := apiview.Hints(apiview.Warnings(st.Relink()))
 	status := &argonv1.StatusResponse{Warnings: ops.Texts(warnings), Hints: ops.Actionable(warnings...)}
 	for want, res := range map[string]proto.Message{
 		"server c is down: start it, or `argon server rm --force` it if it is permanently lost":                                                 status,

@@ -43,10 +43,11 @@ func CephDependencies(st *catalog.State, serverID string) (needed []string) {
 }
 
 // StoreWarnings returns a warning for each Ceph store that needs attention.
-func StoreWarnings(st *catalog.State) (warnings []*argonv1.Hint) {
+func StoreWarnings(st *catalog.State) (warnings []Warning) {
 	for _, s := range ops.SortedRecords(&st.Stores) {
 		if status := s.GetStatus(); status.GetHealth() > cephrecord.StoreHealthy {
-			warnings = append(warnings, record.Hintf("store %s is %s: %s", s.GetMeta().GetName(), record.FormatEnum(status.GetHealth()), status.GetDetail()))
+			health := record.FormatEnum(status.GetHealth())
+			warnings = append(warnings, About("store-"+health, s, record.Hintf("store %s is %s: %s", s.GetMeta().GetName(), health, status.GetDetail())))
 		}
 	}
 	return warnings

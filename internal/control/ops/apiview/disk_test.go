@@ -37,7 +37,7 @@ func TestDiskFullForecast(t *testing.T) {
 		st := opstest.NewState("a", "b", "c")
 		opstest.SetDisks(st, "a", 1, 28)
 		st.Usage.Get("a").Disks[1].DailyBytes = daily
-		if got, _, _ := strings.Cut(strings.Join(opstest.DescribeHints(Warnings(st)), "; "), " at the current rate"); got != want {
+		if got, _, _ := strings.Cut(strings.Join(opstest.DescribeHints(Hints(Warnings(st))), "; "), " at the current rate"); got != want {
 			t.Errorf("%d bytes per day: got %q, want %q", daily, got, want)
 		}
 	}

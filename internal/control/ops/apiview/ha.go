@@ -32,16 +32,16 @@ func HaStatus(st *catalog.State) *argonv1.HaStatus {
 
 // haWarnings warns that high availability is paused, and about lost servers that may still be
 // running workloads.
-func haWarnings(st *catalog.State) (w []*argonv1.Hint) {
+func haWarnings(st *catalog.State) (w []Warning) {
 	if since := st.Cluster.GetHaPaused(); since != nil {
 		text := fmt.Sprintf("high availability has been paused since %s, so no workload fails over", since.AsTime().UTC().Format(time.DateTime+" MST"))
-		w = append(w, record.Hint(text, ops.Remedy(ops.ActionResume, "cluster", "")))
+		w = append(w, Warning{Key: "ha-paused", Hint: record.Hint(text, ops.Remedy(ops.ActionResume, "cluster", ""))})
 	}
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		if names := MayStillRun(st, s); len(names) > 0 {
 			name := s.GetMeta().GetName()
 			text := fmt.Sprintf("server %s is lost and may still be running %s, which cannot fail over", name, describe.Names("workload", names))
-			w = append(w, record.Hint(text, ops.Remedy(ops.ActionConfirmOff, "server", name)))
+			w = append(w, About("server-unfenced", s, record.Hint(text, ops.Remedy(ops.ActionConfirmOff, "server", name))))
 		}
 	}
 	return w

@@ -93,14 +93,18 @@ func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView)
 // diskFullWarningDays is how many days in advance a disk that is filling up triggers a warning.
 const diskFullWarningDays = 14
 
-func diskWarnings(st *catalog.State, s *argonv1.Server) (w []*argonv1.Hint) {
+func diskWarnings(st *catalog.State, s *argonv1.Server) (w []Warning) {
 	for _, d := range s.GetDisks() {
+		id := s.GetMeta().GetId() + "/" + record.DiskName(d)
 		which := record.DescribeDisk(d) + " on server " + s.GetMeta().GetName()
 		switch days, grows := record.DaysLeft(record.DiskUsage(st.Usage.Get(s.GetMeta().GetId()), record.DiskName(d))); {
 		case !record.DiskHealthy(d):
-			w = append(w, record.PrefixHint(which+" is not used: ", diskProblem(d)))
+			w = append(w, Warning{Key: "disk-failed/" + id, Hint: record.PrefixHint(which+" is not used: ", diskProblem(d))})
 		case grows && days < diskFullWarningDays:
-			w = append(w, record.Hint(fmt.Sprintf("%s will be full within %s at the current rate", which, english.Plural(int(days)+1, "day", "")), ops.Remedy(ops.ActionList, "disk", "")))
+			w = append(w, Warning{
+				Key:  "disk-filling/" + id,
+				Hint: record.Hint(fmt.Sprintf("%s will be full within %s at the current rate", which, english.Plural(int(days)+1, "day", "")), ops.Remedy(ops.ActionList, "disk", "")),
+			})
 		}
 	}
 	return w

@@ -31,8 +31,8 @@ func TestMachineViewProblems(t *testing.T) {
 	if !slices.Equal(v.GetClosedPorts(), []string{want}) || !slices.Equal(v.GetPendingRestart(), []string{"4 CPUs instead of 1"}) {
 		t.Errorf("closed ports = %q, pending restart = %q", v.GetClosedPorts(), v.GetPendingRestart())
 	}
-	if !slices.Contains(opstest.DescribeHints(Warnings(st)), "machine web is unreachable at "+want) {
-		t.Errorf("warnings = %q", opstest.DescribeHints(Warnings(st)))
+	if !slices.Contains(opstest.DescribeHints(Hints(Warnings(st))), "machine web is unreachable at "+want) {
+		t.Errorf("warnings = %q", opstest.DescribeHints(Hints(Warnings(st))))
 	}
 	m.Assignment.ServerId = ""
 	if next := Machine(st, m).GetPendingRestart(); len(next) > 0 {

@@ -24,7 +24,7 @@ func TestMisplacedVolumeWarning(t *testing.T) {
 		t.Helper()
 		_, hint := VolumeHealth(st.Relink(), db)
 		advice := opstest.DescribeHint(hint)
-		if w := opstest.DescribeHints(Warnings(st.Relink())); len(w) != 1 || w[0] != "volume db is misplaced: "+advice || !strings.Contains(advice, want) {
+		if w := opstest.DescribeHints(Hints(Warnings(st.Relink()))); len(w) != 1 || w[0] != "volume db is misplaced: "+advice || !strings.Contains(advice, want) {
 			t.Errorf("advice = %q, warnings = %q; want %q", advice, w, want)
 		}
 	}

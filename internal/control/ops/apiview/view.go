@@ -15,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
@@ -177,81 +176,6 @@ func processorWarnings(st *catalog.State) []*argonv1.Hint {
 	text := fmt.Sprintf("machines are limited to CPU level %s because server %s has older CPUs than the others",
 		record.FormatEnum(record.EffectiveCPULevel(nil, slices.Values(hosts))), older)
 	return []*argonv1.Hint{record.Hint(text, ops.RemedyWith(ops.ActionSetCPULevel, "cluster", "", record.FormatEnum(newest)))}
-}
-
-// Warnings lists the conditions that would keep the cluster from surviving the loss of any one
-// server.
-func Warnings(st *catalog.State) []*argonv1.Hint {
-	w := append(damagedWarnings(st), haWarnings(st)...)
-	var voters, down, lacks []string
-	hosts := 0
-	for _, s := range ops.SortedRecords(&st.Servers) {
-		name := s.GetMeta().GetName()
-		if s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER {
-			voters = append(voters, name)
-		}
-		if !s.GetWitness() {
-			hosts++
-		}
-		if !placement.Alive(st, s.GetMeta().GetId()) {
-			down = append(down, name)
-		}
-		lacks = append(lacks, missingFeatureWarnings(s)...)
-	}
-	for _, s := range ops.SortedRecords(&st.Servers) {
-		w = append(w, diskWarnings(st, s)...)
-		if why := s.GetDirectoryProblem(); why != "" {
-			w = append(w, record.Hintf("on server %s %s: the catalog is using its reserved space: free some space there", s.GetMeta().GetName(), why))
-		}
-	}
-	w = append(w, processorWarnings(st)...)
-	if len(down) > 0 {
-		w = append(w, record.Hint(fmt.Sprintf("server %s is down", strings.Join(down, ", ")), ops.Remedy(ops.ActionRemoveLost, "server", "")))
-	}
-	switch {
-	case st.Servers.Len() < 3 && len(voters) > 0:
-		w = append(w, record.Hintf("the loss of server %s stops the cluster until it returns: add a third server or witness", strings.Join(voters, " or ")))
-	case len(voters) < 3:
-		w = append(w, record.Hintf("only %d of %d servers are voters so far: until there are three, the loss of %s stops the cluster", len(voters), st.Servers.Len(), strings.Join(voters, " or ")))
-	}
-	if hosts == 1 {
-		w = append(w, record.Hint("only one server can run machines: they cannot fail over if it is lost"))
-	}
-	for _, v := range ops.SortedRecords(&st.Volumes) {
-		store := driver.For(v)
-		// The volumes in a Ceph store share its health, for which one warning is enough.
-		if health, advice := store.Health(st, v); (health == degraded || health == unavailable) && !record.External(v) {
-			w = append(w, record.PrefixHint(fmt.Sprintf("volume %s is %s: ", v.GetMeta().GetName(), record.FormatEnum(health)), advice))
-		}
-		w = append(w, store.Warnings(st, v)...)
-	}
-	for _, m := range ops.SortedRecords(&st.Machines) {
-		if record.IsFileServer(m.GetSpec()) && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
-			w = append(w, record.Hintf("share %s is unavailable: %s", m.GetMeta().GetName(), m.GetStatus().GetReason()))
-		}
-		if u := shares.Usage(st, m); record.IsFileServer(m.GetSpec()) && shares.AlmostFull(u) {
-			w = append(w, record.Hintf("share %s is almost full (%s of %s used): resize it or delete files",
-				m.GetMeta().GetName(), humanize.IBytes(u.GetUsedBytes()), humanize.IBytes(u.GetTotalBytes())))
-		}
-		for _, c := range closedPorts(st, m) {
-			w = append(w, record.Hintf("%s %s is unreachable at %s", record.Noun(m), m.GetMeta().GetName(), c))
-		}
-	}
-	return append(w, ops.PlainHints(lacks)...)
-}
-
-// missingFeatureWarnings returns a warning for each feature that the given server cannot provide to
-// machines.
-func missingFeatureWarnings(s *argonv1.Server) []string {
-	var w []string
-	name := s.GetMeta().GetName()
-	if why := s.GetAccelerationDetail(); why != "" {
-		w = append(w, fmt.Sprintf("server %s has no KVM: its machines are emulated, slowly: %s", name, why))
-	}
-	if why := s.GetNoOutboundReason(); why != "" && !s.GetWitness() {
-		w = append(w, fmt.Sprintf("machines on server %s have no outbound network access: loopback cannot be blocked for them: %s", name, why))
-	}
-	return w
 }
 
 // closedPorts lists a machine's published ports that live servers cannot open.

@@ -95,7 +95,7 @@ func TestWarnings(t *testing.T) {
 		"one replica":                {single, []string{"lost with server b"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := opstest.DescribeHints(Warnings(c.st))
+			got := opstest.DescribeHints(Hints(Warnings(c.st)))
 			if len(got) != len(c.want) {
 				t.Fatalf("got %q", got)
 			}
@@ -136,7 +136,7 @@ func TestProcessorWarnings(t *testing.T) {
 		}
 		st.Servers.Get("c").CpuLevel = c.c
 		record.SetRole(st.Servers.Get("c"), record.RoleCompute, !c.idle)
-		if got := strings.Join(opstest.DescribeHints(Warnings(st)), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+		if got := strings.Join(opstest.DescribeHints(Hints(Warnings(st))), "\n"); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

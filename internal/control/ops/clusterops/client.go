@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 )
 
 // This file manages the client certificates of remote administrators.
@@ -83,8 +84,7 @@ func APIAddress(s *argonv1.Server) string {
 	return net.JoinHostPort(s.GetAddress(), strconv.Itoa(int(s.GetApiPort())))
 }
 
-func CertificateWarnings(st *catalog.State, now time.Time) []string {
-	var w []string
+func CertificateWarnings(st *catalog.State, now time.Time) (w []apiview.Warning) {
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		end := s.GetCertificateExpires()
 		if end == nil || end.AsTime().Sub(now) >= record.CertificateExpiryWarning {
@@ -94,8 +94,8 @@ func CertificateWarnings(st *catalog.State, now time.Time) []string {
 		if end.AsTime().Before(now) {
 			what = "expired"
 		}
-		w = append(w, fmt.Sprintf("the certificate of server %s %s on %s: the server renews it automatically while it is running and can reach a voter; check its log",
-			s.GetMeta().GetName(), what, end.AsTime().UTC().Format(time.DateOnly)))
+		w = append(w, apiview.About("certificate-expiry", s, record.Hintf("the certificate of server %s %s on %s: the server renews it automatically while it is running and can reach a voter; check its log",
+			s.GetMeta().GetName(), what, end.AsTime().UTC().Format(time.DateOnly))))
 	}
 	return w
 }

@@ -215,17 +215,27 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	if res.Catalog != nil {
 		res.Catalog.Full = st.Full
 	}
-	blockers, warnings := caRotationBlockers(st, now), allWarnings(st, res.Catalog, now)
+	blockers, warnings := caRotationBlockers(st, now), apiview.Hints(allWarnings(st, res.Catalog, now))
 	res.CaRotationBlockers, res.Warnings = ops.Texts(blockers), ops.Texts(warnings)
 	res.Hints = ops.Actionable(slices.Concat(blockers, warnings)...)
 }
 
-func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) []*argonv1.Hint {
-	return slices.Concat(ops.PlainHints(apiview.CatalogWarnings(load)), apiview.Warnings(st), apiview.StoreWarnings(st), ops.PlainHints(CertificateWarnings(st, now)), caWarnings(st, now))
+func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) []apiview.Warning {
+	catalogKey := "catalog-filling"
+	if st.Full {
+		catalogKey = "catalog-full"
+	}
+	return slices.Concat(
+		apiview.Keyed(catalogKey, ops.PlainHints(apiview.CatalogWarnings(load))...),
+		apiview.Warnings(st),
+		apiview.StoreWarnings(st),
+		CertificateWarnings(st, now),
+		apiview.Keyed("ca-rotation-blocked", caWarnings(st, now)...),
+	)
 }
 
 // Warnings returns the same warnings as Status, based on this server's view of the catalog.
-func Warnings(ctx context.Context, p *ops.Parts) []string {
+func Warnings(ctx context.Context, p *ops.Parts) []apiview.Warning {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	load, _ := p.Members.CatalogLoad(ctx) // optional, as in Status
@@ -233,7 +243,7 @@ func Warnings(ctx context.Context, p *ops.Parts) []string {
 	if load != nil {
 		load.Full = st.Full
 	}
-	return ops.Texts(allWarnings(st, load, p.Now()))
+	return allWarnings(st, load, p.Now())
 }
 
 // SetCluster updates the settings in the request's update mask or, without a mask, the populated

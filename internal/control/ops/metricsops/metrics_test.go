@@ -2,6 +2,7 @@ package metricsops
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -38,8 +39,8 @@ func newMetrics(t *testing.T) Metrics {
 	txn.Create(&argonv1.User{Meta: meta("ann", ""), Spec: &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Project: "team", Role: authz.Viewer}}}})
 	txn.Create(&argonv1.Credential{Meta: meta("T", ""), UserId: "ann"})
 	txn.Create(&argonv1.Machine{Meta: meta("web", ""), Assignment: &argonv1.Assignment{ServerId: "a"}, Status: running})
-	txn.Create(&argonv1.Machine{Meta: meta("db", "team"), Assignment: &argonv1.Assignment{ServerId: "b"}, Status: running})
-	if err := txn.Commit(ctx); err != nil {
+	db := &argonv1.Machine{Meta: meta("db", "team"), Assignment: &argonv1.Assignment{ServerId: "b"}, Status: running}
+	if err := errors.Join(txn.Commit(ctx), store.Machines.Create(ctx, db)); err != nil {
 		t.Fatal(err)
 	}
 	view := catalog.NewView(store, slog.New(slog.DiscardHandler))
