@@ -44,6 +44,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/snapshot"
 	"github.com/argon-cluster/argon/internal/cli/store"
 	"github.com/argon-cluster/argon/internal/cli/support"
+	"github.com/argon-cluster/argon/internal/cli/task"
 	"github.com/argon-cluster/argon/internal/cli/top"
 	"github.com/argon-cluster/argon/internal/cli/volume"
 )
@@ -101,7 +102,7 @@ several), or to any server with --server and a client certificate.`,
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewGetCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
-	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
+	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess), task.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
 		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
 	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewShimCommand(sess), helper.NewSetupCommand(sess))

@@ -199,7 +199,10 @@ func (s *server) run(ctx context.Context) error {
 	}
 	defer s.enrollment.Close()
 
-	handler := rpc.New(s, s.Log).Handler()
+	service := rpc.New(s, s.Log)
+	stopTasks := service.StartTasks(ctx)
+	defer stopTasks()
+	handler := service.Handler()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.ballast.Run(ctx) })
 	g.Go(func() error { return serve(ctx, newHTTPServer(rpc.ForSocket(handler), s.Log), admin) })

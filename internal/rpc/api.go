@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/control/ops/taskops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
@@ -43,6 +44,8 @@ type API struct {
 	backups sync.Map
 	// followers counts the FollowCatalog streams of each confined server.
 	followers peerlimit.Counter
+	// recorder writes the tasks that start on this server.
+	recorder *taskops.Recorder
 	// watchers counts the WatchCluster streams of each user.
 	watchers peerlimit.Counter
 	// simulating is set while a what-if simulation runs.
@@ -51,14 +54,14 @@ type API struct {
 
 // New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
-	return &API{local: local, log: log, freezer: volumeops.NewFreezer()}
+	return &API{local: local, log: log, freezer: volumeops.NewFreezer(), recorder: taskops.NewRecorder(permissionOf)}
 }
 
 // Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	options := []connect.HandlerOption{
-		connect.WithInterceptors(interceptor{a}),
+		connect.WithInterceptors(interceptor{a}, taskInterceptor{a}),
 		connect.WithReadMaxBytes(MaxMessage),
 		protolimit.Default.ConnectOption(),
 	}
@@ -78,6 +81,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(metricsHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
 	mux.Handle(argonv1connect.NewWatchServiceHandler(watchHandler{a}, options...))
+	mux.Handle(argonv1connect.NewTaskServiceHandler(taskHandler{a}, options...))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{a}, options...))
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{a}, options...))
 	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogHandler{a}, options...))
@@ -86,7 +90,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle("/debug/pprof/", a.profiles())
 	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}", a.installScript)
 	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}/argon", a.installBinary)
-	return a.whileAuthorized(a.throughVoter(mux))
+	return a.whileAuthorized(a.throughVoter(withTransferControl(mux)))
 }
 
 // parts returns the components that a server runs once it is a cluster member. It returns an error

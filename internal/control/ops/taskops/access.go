@@ -1,4 +1,3 @@
-// Package taskops records long operations as tasks.
 package taskops
 
 import (

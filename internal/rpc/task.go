@@ -1,0 +1,112 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/taskops"
+)
+
+// cancelGrace is the time that the client of a canceled task has to receive the error.
+const cancelGrace = 5 * time.Second
+
+// StartTasks makes the API record tasks and accept uploads until ctx is canceled. The caller must
+// call stop, which ends the background work and waits for it.
+func (a *API) StartTasks(ctx context.Context) (stop func()) { return a.recorder.Start(ctx) }
+
+// taskInterceptor records long operations as tasks. It must run after authorization.
+type taskInterceptor struct{ api *API }
+
+// observes reports whether a call is a task. A call between servers is part of another operation.
+func (i taskInterceptor) observes(ctx context.Context, procedure string) bool {
+	return taskops.Observes(procedure) && ops.CallerFrom(ctx).Kind != ops.Server && i.api.local.Parts() != nil
+}
+
+// observe runs a handler as a task.
+func (i taskInterceptor) observe(ctx context.Context, procedure string, handle func(context.Context, taskops.Call) error) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	call := i.api.recorder.Observe(ctx, i.api.local.Parts(), procedure, func() {
+		cancel()
+		unblockTransfer(ctx)
+	})
+	err = errors.New("internal error") // This is the task's result if the handler panics.
+	defer func() { err = call.Finish(err) }()
+	return handle(ctx, call)
+}
+
+func (i taskInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (res connect.AnyResponse, err error) {
+		if !i.observes(ctx, req.Spec().Procedure) {
+			return next(ctx, req)
+		}
+		err = i.observe(ctx, req.Spec().Procedure, func(ctx context.Context, call taskops.Call) (err error) {
+			call.Received(req.Any())
+			if res, err = next(ctx, req); err == nil {
+				call.Sent(res.Any())
+			}
+			return err
+		})
+		return res, err
+	}
+}
+
+func (i taskInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+func (i taskInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		if !i.observes(ctx, conn.Spec().Procedure) {
+			return next(ctx, conn)
+		}
+		return i.observe(ctx, conn.Spec().Procedure, func(ctx context.Context, call taskops.Call) error {
+			return next(ctx, observedStream{conn, call})
+		})
+	}
+}
+
+// observedStream reports the messages of a stream to its task.
+type observedStream struct {
+	connect.StreamingHandlerConn
+	call taskops.Call
+}
+
+func (s observedStream) Receive(m any) error {
+	err := s.StreamingHandlerConn.Receive(m)
+	if err == nil {
+		s.call.Received(m)
+	}
+	return err
+}
+
+func (s observedStream) Send(m any) error {
+	s.call.Sent(m)
+	return s.StreamingHandlerConn.Send(m)
+}
+
+type transferKey struct{}
+
+// withTransferControl enables unblockTransfer for the requests that are tasks.
+func withTransferControl(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if taskops.Observes(r.URL.Path) {
+			r = r.WithContext(context.WithValue(r.Context(), transferKey{}, http.NewResponseController(w)))
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// unblockTransfer ends the reads and writes that wait for a stalled client, which canceling a context
+// does not. On a transport without deadlines, the call ends at its next message.
+func unblockTransfer(ctx context.Context) {
+	if control, ok := ctx.Value(transferKey{}).(*http.ResponseController); ok {
+		_ = control.SetReadDeadline(time.Now())
+		_ = control.SetWriteDeadline(time.Now().Add(cancelGrace))
+	}
+}
