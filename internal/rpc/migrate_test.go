@@ -175,3 +175,13 @@ func (w *fixture) migrateAll(requests []*argonv1.MigrateMachineRequest) (failed 
 	wg.Wait()
 	return failed
 }
+
+func TestListMigrationTargets(t *testing.T) {
+	w := newFixture(t)
+	w.addRunningMachine("web")
+	res, err := call(t, w.machines.ListMigrationTargets, &argonv1.ListMigrationTargetsRequest{Name: "web"})
+	w.must(err)
+	if a, b := res.GetTargets()[0], res.GetTargets()[1]; a.GetObstacle() == "" || a.GetPreferred() || b.GetObstacle() != "" || !b.GetPreferred() {
+		t.Errorf("targets = %v", res)
+	}
+}

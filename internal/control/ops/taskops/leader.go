@@ -23,6 +23,8 @@ const (
 	maxHistory = 1000
 	// progressInterval is the minimum time between two writes of a task's progress.
 	progressInterval = 2 * time.Second
+	// maxProgressWrites keeps a bulk operation from flooding etcd with progress in one interval.
+	maxProgressWrites = 64
 	// minRest and restFactor set the pause after a pass. The pause is short, because the next
 	// operation on an object can hide the outcome of the previous operation.
 	minRest    = 20 * time.Millisecond
@@ -105,7 +107,7 @@ func planPass(st *catalog.State, now time.Time) (p pass) {
 		if next := advance(st, t); next.GetState() != running {
 			next.Ended = timestamppb.New(now)
 			p.ended = append(p.ended, next)
-		} else if !proto.Equal(next, t) {
+		} else if len(p.progressed) < maxProgressWrites && !proto.Equal(next, t) {
 			p.progressed = append(p.progressed, next)
 		}
 	}

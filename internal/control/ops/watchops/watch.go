@@ -43,9 +43,6 @@ type Watcher struct {
 // WatchCluster sends every object that the caller may read, and then every change.
 func (w Watcher) WatchCluster(ctx context.Context, _ *argonv1.WatchClusterRequest, to ops.Sender[response]) error {
 	st := w.Parts.View.State()
-	if ops.CallerScope(ctx, st).Confined() {
-		return ops.Errorf(ops.ReasonNotAllowed, "the cluster cannot be watched through a server that never votes: connect to %s", ops.VoterNames(st))
-	}
 	user := ops.CallerName(st, w.Parts.EntryServer(ctx), ops.CallerFrom(ctx))
 	if !w.Streams.Acquire(user, 1, MaxStreams) {
 		return ops.Errorf(ops.ReasonTooMany, "%s already has %d open watch streams: close some console tabs", user, MaxStreams)
