@@ -1,6 +1,6 @@
 // Package client is the Go client for Argon's API.
 //
-// It connects to a server, through its local unix socket or over HTTPS with a client certificate,
+// It connects to a server, through its local unix socket or over HTTPS with a certificate or a token,
 // and provides a typed client for every service. It contains no output formatting, and no
 // operations that are reserved for servers.
 package client
@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -36,6 +37,9 @@ const (
 	pingTimeout = 5 * time.Second
 )
 
+// ProjectHeader is the HTTP header that names the project of a call.
+const ProjectHeader = "Argon-Project"
+
 // Options selects the server to connect to. Set either Socket, or Address and Credentials.
 type Options struct {
 	// Socket is the path of a server's admin socket. See [SocketPath].
@@ -45,6 +49,9 @@ type Options struct {
 	Address string
 	// Credentials is required with Address.
 	Credentials *Credentials
+	// Project is the project in which calls act. If it is empty, they act in the default project, and
+	// lists of events and tasks cover all projects.
+	Project string
 	// Interceptors are applied to every call.
 	Interceptors []connect.Interceptor
 }
@@ -104,7 +111,7 @@ func Dial(o Options) (*Client, error) {
 	case o.Socket != "" && o.Address != "":
 		return nil, errors.New("client: specify either a socket or an address, not both")
 	case o.Socket != "":
-		return newClient(socketTransport(o.Socket), "http://argon", o.Interceptors), nil
+		return newClient(socketTransport(o.Socket), "http://argon", o), nil
 	case o.Address == "":
 		return nil, errors.New("client: no socket or address specified")
 	case o.Credentials == nil:
@@ -118,14 +125,21 @@ func Dial(o Options) (*Client, error) {
 	if len(r.addresses) == 0 {
 		return nil, fmt.Errorf("client: no server address in %q", o.Address)
 	}
-	c := newClient(r.transport(), "https://"+serverName, o.Interceptors)
+	c := newClient(r.transport(), "https://"+serverName, o)
 	c.remote = r
 	return c, nil
 }
 
-func newClient(transport *http.Transport, url string, interceptors []connect.Interceptor) *Client {
-	with := connect.WithInterceptors(interceptors...)
-	h := &http.Client{Transport: WithCancellation(transport)}
+func newClient(transport *http.Transport, url string, o Options) *Client {
+	with := connect.WithInterceptors(o.Interceptors...)
+	header := http.Header{}
+	if o.Project != "" {
+		header.Set(ProjectHeader, o.Project)
+	}
+	if o.Credentials != nil && o.Credentials.Token != "" {
+		header.Set("Authorization", "Bearer "+o.Credentials.Token)
+	}
+	h := &http.Client{Transport: withHeader{WithCancellation(transport), header}}
 	return &Client{
 		Cluster:     argonv1connect.NewClusterServiceClient(h, url, with),
 		Servers:     argonv1connect.NewServerServiceClient(h, url, with),
@@ -216,3 +230,15 @@ func (e *UnreachableError) Error() string {
 }
 
 func (e *UnreachableError) Unwrap() error { return e.Err }
+
+// withHeader adds header fields to every request.
+type withHeader struct {
+	next   http.RoundTripper
+	header http.Header
+}
+
+func (t withHeader) RoundTrip(req *http.Request) (*http.Response, error) {
+	req = req.Clone(req.Context())
+	maps.Copy(req.Header, t.header)
+	return t.next.RoundTrip(req)
+}

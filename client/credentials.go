@@ -30,6 +30,8 @@ type Credentials struct {
 	CA          []byte // the cluster's CA certificate
 	Certificate []byte
 	Key         []byte
+	// Token is a session token or an API token. It is used instead of Certificate and Key.
+	Token string
 	// Servers holds the last known addresses of the cluster's servers. It may be empty.
 	Servers []string
 }
@@ -39,6 +41,7 @@ const (
 	caFile          = "ca.pem"
 	certificateFile = "client.pem"
 	keyFile         = "client.key"
+	tokenFile       = "token"
 	serversFile     = "servers" // one address per line
 )
 
@@ -47,6 +50,12 @@ const (
 // default lifetime.
 func (c *Client) RequestCredentials(ctx context.Context, name string, ttl time.Duration) (*Credentials, error) {
 	return c.requestCredentials(ctx, &argonv1.IssueClientCertificateRequest{Name: name, Ttl: durationpb.New(ttl)})
+}
+
+// RequestUserCredentials is like RequestCredentials, but the certificate belongs to the given user
+// instead of the caller.
+func (c *Client) RequestUserCredentials(ctx context.Context, name, user string, ttl time.Duration) (*Credentials, error) {
+	return c.requestCredentials(ctx, &argonv1.IssueClientCertificateRequest{Name: name, User: user, Ttl: durationpb.New(ttl)})
 }
 
 // RequestMetricsCredentials is like RequestCredentials, but for a monitoring system. The
@@ -104,8 +113,12 @@ func (c *Client) certify(ctx context.Context, req *argonv1.IssueClientCertificat
 	}, nil
 }
 
-// LoadCredentials reads the credentials written by [Credentials.Save].
+// LoadCredentials reads the credentials written by [Credentials.Save] or
+// [Credentials.SaveLogin]. A login takes precedence over a certificate.
 func LoadCredentials(dir string) (*Credentials, error) {
+	if token, err := os.ReadFile(filepath.Join(dir, tokenFile)); err == nil {
+		return LoadWithToken(dir, string(token))
+	}
 	c := &Credentials{}
 	for _, f := range []struct {
 		name string
@@ -113,7 +126,7 @@ func LoadCredentials(dir string) (*Credentials, error) {
 	}{{caFile, &c.CA}, {certificateFile, &c.Certificate}, {keyFile, &c.Key}} {
 		data, err := os.ReadFile(filepath.Join(dir, f.name))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("client certificate: no %s in %s: create one with `argon client create` on a server and copy it here, or set its directory with --certs", f.name, dir)
+			return nil, fmt.Errorf("client certificate: no %s in %s: log in with `argon login`, or create one with `argon client create` on a server and copy it here, or set its directory with --certs", f.name, dir)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read client certificate: %w", err)
@@ -194,9 +207,13 @@ func writeNew(path string, data []byte, mode fs.FileMode) error {
 
 // tlsConfig returns a configuration that trusts only the cluster's CA.
 func (c *Credentials) tlsConfig() (*tls.Config, error) {
-	pair, err := tls.X509KeyPair(c.Certificate, c.Key)
-	if err != nil {
-		return nil, fmt.Errorf("load client certificate: %w", err)
+	var pairs []tls.Certificate
+	if c.Token == "" && len(c.Certificate)+len(c.Key) > 0 {
+		pair, err := tls.X509KeyPair(c.Certificate, c.Key)
+		if err != nil {
+			return nil, fmt.Errorf("load client certificate: %w", err)
+		}
+		pairs = append(pairs, pair)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(c.CA) {
@@ -204,7 +221,7 @@ func (c *Credentials) tlsConfig() (*tls.Config, error) {
 	}
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
-		Certificates: []tls.Certificate{pair},
+		Certificates: pairs,
 		RootCAs:      roots,
 		ServerName:   serverName,
 		NextProtos:   []string{"h2"},

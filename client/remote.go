@@ -24,7 +24,7 @@ const failoverTimeout = 2 * time.Second
 func splitAddresses(list string) []string {
 	var all []string
 	for _, address := range strings.Split(list, ",") {
-		if address = strings.TrimSpace(address); address == "" {
+		if address = strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(address), "https://"), "/"); address == "" {
 			continue
 		}
 		if _, _, err := net.SplitHostPort(address); err != nil {

@@ -33,9 +33,11 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/floatingip"
 	"github.com/argon-cluster/argon/internal/cli/helper"
 	"github.com/argon-cluster/argon/internal/cli/image"
+	"github.com/argon-cluster/argon/internal/cli/login"
 	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/project"
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/server"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -46,6 +48,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/support"
 	"github.com/argon-cluster/argon/internal/cli/task"
 	"github.com/argon-cluster/argon/internal/cli/top"
+	"github.com/argon-cluster/argon/internal/cli/user"
 	"github.com/argon-cluster/argon/internal/cli/volume"
 )
 
@@ -78,7 +81,7 @@ replicated store. Virtual machines and apps run on any server, and restart on
 another one when their server is lost.
 
 Commands connect to the server on this host (--dir selects one if there are
-several), or to any server with --server and a client certificate.`,
+several), or to a remote cluster after "argon login".`,
 		Example: `  argon server                 # on every server: run the daemon
   argon init                   # on the first server: create a cluster
   argon token create           # allow another server to join
@@ -98,12 +101,17 @@ several), or to any server with --server and a client certificate.`,
 	flags.StringVar(&sess.Dir, "dir", "", "data directory of the local server (default $ARGON_DIR or "+client.DefaultDir+")")
 	flags.StringVar(&sess.Socket, "socket", "", "path of the local server's admin socket; needed only if the server was started with --run-dir")
 	flags.StringVar(&sess.Server, "server", "", "connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
-	flags.StringVar(&sess.Certs, "certs", "", "`DIR` that holds the client certificate and server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
+	flags.StringVar(&sess.Project, "project", "", "act in the project `NAME` (default $ARGON_PROJECT, the project saved with the login, or \"default\")")
+	completion.Flag(sess, root, "project", completion.ProjectNames)
+	flags.StringVar(&sess.Certs, "certs", "", "`DIR` that holds the login or client certificate, and the server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewGetCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
 	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess), task.NewCommand(sess), events.NewLogsCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
 		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
+	addGroup(root, "Users and projects", login.NewWebCommand(sess), login.NewCommand(sess), login.NewLogoutCommand(sess), login.NewWhoAmICommand(sess),
+		project.NewCommand(sess), user.NewCommand(sess), user.NewGroupCommand(sess), user.NewRoleCommand(sess),
+		login.NewTokenCommand(sess), login.NewSessionCommand(sess), login.NewOIDCCommand(sess), events.NewAuditCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
 	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
 	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess))

@@ -40,8 +40,8 @@ func (a Admin) DeleteToken(ctx context.Context, id string) error {
 }
 
 // IssueClient issues a client certificate.
-func (a Admin) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, ttl time.Duration, by string) (string, error) {
-	return a.member.Issuer.IssueClient(ctx, req, ttl, by)
+func (a Admin) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, ttl time.Duration, by string) (string, error) {
+	return a.member.Issuer.IssueClient(ctx, req, owner, ttl, by)
 }
 
 // Renew renews another server's certificate.

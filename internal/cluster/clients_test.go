@@ -23,7 +23,7 @@ func TestRevocationsSurviveClockSkew(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, time.Hour, "server s1"); err != nil {
+		if _, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, nil, time.Hour, "server s1"); err != nil {
 			t.Fatal(err)
 		}
 	}

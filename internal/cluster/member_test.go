@@ -385,7 +385,7 @@ func TestClientCertificate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	certPEM, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: "alice", CertificateRequest: request}, time.Hour, "server s1")
+	certPEM, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: "alice", CertificateRequest: request}, nil, time.Hour, "server s1")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,7 @@ func (s *testServer) client(name string) string {
 	if err != nil {
 		s.w.t.Fatal(err)
 	}
-	text, err := s.member.Issuer.IssueClient(s.w.t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, time.Hour, "server s1")
+	text, err := s.member.Issuer.IssueClient(s.w.t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, nil, time.Hour, "server s1")
 	if err != nil {
 		s.w.t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ type Publication struct {
 	Port    uint16
 	Target  Target
 	Machine string // the machine's name, for messages
+	Project string // the machine's project, for events
 	// ServerID is the server that runs the machine, or empty if it is not running.
 	ServerID string
 	// Placement identifies one run of the machine, and changes when the machine is started again.

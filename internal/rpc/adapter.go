@@ -150,7 +150,7 @@ func (a *API) networks() (networkops.Networks, error) {
 
 func (a *API) resources() (apply.Service, error) {
 	p, err := a.parts()
-	return apply.NewService(p, a.freezer, a.audit), err
+	return apply.NewService(p, a.freezer, a.callOnBehalf), err
 }
 
 func (a *API) secrets() (secretops.Secrets, error) {

@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
+	"github.com/argon-cluster/argon/internal/control/authn"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 	"github.com/argon-cluster/argon/internal/control/ops/taskops"
@@ -40,6 +41,9 @@ type API struct {
 	log   *slog.Logger
 
 	freezer *volumeops.Freezer
+	hasher  *authn.Hasher
+	// limiter limits logins, and the audit entries of each caller.
+	limiter authn.Limiter
 	// backups holds the IDs of the confined servers that are receiving a copy of the catalog.
 	backups sync.Map
 	// followers counts the FollowCatalog streams of each confined server.
@@ -54,7 +58,7 @@ type API struct {
 
 // New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
-	return &API{local: local, log: log, freezer: volumeops.NewFreezer(), recorder: taskops.NewRecorder(permissionOf)}
+	return &API{local: local, log: log, freezer: volumeops.NewFreezer(), hasher: authn.NewHasher(), recorder: taskops.NewRecorder(permissionOf)}
 }
 
 // Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].
@@ -65,6 +69,8 @@ func (a *API) Handler() http.Handler {
 		connect.WithReadMaxBytes(MaxMessage),
 		protolimit.Default.ConnectOption(),
 	}
+	mux.Handle(argonv1connect.NewAuthServiceHandler(authHandler{a}, options...))
+	mux.Handle(argonv1connect.NewAccessServiceHandler(accessHandler{a}, options...))
 	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterHandler{a}, options...))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{a}, options...))
 	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{a}, options...))
@@ -90,7 +96,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle("/debug/pprof/", a.profiles())
 	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}", a.installScript)
 	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}/argon", a.installBinary)
-	return a.whileAuthorized(a.throughVoter(withTransferControl(mux)))
+	return a.forBrowsers(a.authenticated(a.inProject(a.whileAuthorized(a.throughVoter(withTransferControl(mux))))))
 }
 
 // parts returns the components that a server runs once it is a cluster member. It returns an error

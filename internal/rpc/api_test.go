@@ -298,7 +298,7 @@ func (fakeMembers) KeyPin() string { return "cGlu" }
 func (fakeMembers) ListTokens(context.Context) ([]*argonv1.Token, error) { return nil, nil }
 func (fakeMembers) DeleteToken(context.Context, string) error            { return catalog.ErrNotFound }
 
-func (fakeMembers) IssueClient(context.Context, *argonv1.IssueClientCertificateRequest, time.Duration, string) (string, error) {
+func (fakeMembers) IssueClient(context.Context, *argonv1.IssueClientCertificateRequest, *argonv1.User, time.Duration, string) (string, error) {
 	return "PEM", nil
 }
 

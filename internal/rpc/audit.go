@@ -1,58 +1,189 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authn"
+	"github.com/argon-cluster/argon/internal/control/authz"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/accessops"
 )
 
 // This file writes the audit log. Requests and error messages may contain secrets, so an audit
 // entry includes neither. It records only the name of the object that the request refers to, and
-// whether the call failed.
+// the reason code of a failure.
 
 // auditTimeout bounds how long a call waits for its audit entry to be written to the catalog. The
 // wait is limited because some calls must work while the catalog is unavailable.
 const auditTimeout = time.Second
 
-// audit records a call by an administrator or a client, unless it is read-only. The entry also goes
-// to the server's log, even if the catalog write fails.
-func (a *API) audit(ctx context.Context, procedure string, request any, failed error) {
-	c, p := ops.CallerFrom(ctx), a.local.Parts()
-	if p == nil || c.Kind != ops.Admin && c.Kind != ops.Client || !audited(procedure) || p.View.State() == nil {
-		return
+// auditedCall describes an API call for the audit log.
+type auditedCall struct {
+	procedure string
+	// user and credential are determined before the call runs, because the call may revoke them.
+	user, credential  string
+	request, response any
+	err               error
+	// open is set for the entry that marks the start of a stream.
+	open bool
+}
+
+// begin describes a call that is about to run.
+func (a *API) begin(ctx context.Context, procedure string, request any) auditedCall {
+	c, caller, p := auditedCall{procedure: procedure, request: request}, ops.CallerFrom(ctx), a.local.Parts()
+	if caller.Kind == ops.Admin {
+		c.credential = "admin socket"
 	}
-	who := ops.CallerName(p.View.State(), p.EntryServer(ctx), c)
+	if p == nil {
+		return c
+	}
+	st := p.View.State()
+	switch c.user = ops.UserOf(st, caller).GetMeta().GetName(); caller.Kind {
+	case ops.Client, ops.Monitor:
+		c.credential = "client " + caller.ID
+	case ops.Bearer:
+		c.credential = record.FormatEnum(st.Credentials.Get(caller.ID).GetType()) + " " + strings.ToLower(caller.ID)
+	}
+	return c
+}
+
+func (c auditedCall) opening() auditedCall {
+	c.open = true
+	return c
+}
+
+// audited reports whether the permitted calls of a procedure are recorded. Denials always are.
+func audited(procedure string) bool {
+	verb := permissionOf(procedure).GetVerb()
+	return verb != argonv1.Verb_VERB_READ && verb != argonv1.Verb_VERB_READ_LOGS && procedure != argonv1connect.TaskServiceWriteUploadProcedure
+}
+
+// result classifies the outcome of a call.
+func (c auditedCall) result(ctx context.Context) (result argonv1.AuditResult, reason string) {
+	switch {
+	case c.open:
+		return argonv1.AuditResult_AUDIT_RESULT_STARTED, ""
+	case c.err == nil, ctx.Err() != nil && permissionOf(c.procedure).GetVerb() == argonv1.Verb_VERB_CONNECT:
+		return argonv1.AuditResult_AUDIT_RESULT_SUCCEEDED, "" // Disconnecting is the normal end of a session.
+	}
+	code := ops.Classify(ctx, c.err)
+	if known, ok := errors.AsType[*ops.Error](c.err); ok {
+		code = known.Detail.GetReason()
+	}
+	switch code {
+	case ops.ReasonNotAllowed, ops.ReasonNoCertificate, ops.ReasonLoginFailed, ops.ReasonRateLimited:
+		return argonv1.AuditResult_AUDIT_RESULT_DENIED, record.FormatEnum(code)
+	}
+	return argonv1.AuditResult_AUDIT_RESULT_FAILED, record.FormatEnum(code)
+}
+
+// entry returns the audit entry of a call, or nil if the call is not recorded.
+func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID string) *argonv1.Event {
+	caller, perm := ops.CallerFrom(ctx), permissionOf(c.procedure)
+	result, reason := c.result(ctx)
+	denied := result == argonv1.AuditResult_AUDIT_RESULT_DENIED
+	login, isLogin := c.request.(*argonv1.LoginRequest)
+	session, _ := c.response.(*argonv1.LoginResponse)
+	switch {
+	case perm == nil, caller.Kind == ops.Server, session.GetPending(), !denied && !audited(c.procedure):
+		return nil
+	case isLogin: // An unknown user name is not recorded, because it is often a mistyped password.
+		c.user = cmp.Or(session.GetUser().GetUser(), catalog.Named(&st.Users, login.GetPassword().GetUser())).GetMeta().GetName()
+	case caller.Kind == ops.Anonymous && !denied:
+		return nil
+	}
+	if session.GetTotpRequired() {
+		result = argonv1.AuditResult_AUDIT_RESULT_STARTED
+	}
 	e := &argonv1.Event{
-		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: p.EntryServer(ctx),
-		Reason: path.Base(procedure), Message: "requested by " + who,
+		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: serverID, Reason: path.Base(c.procedure),
+		Message: "requested by " + c.actor(st, caller, serverID),
+		Audit: &argonv1.AuditEntry{
+			User: c.user, Credential: c.credential, SourceAddress: caller.Address, Resource: perm.GetResource(),
+			Result: result, ErrorReason: reason, InProject: actsOnProject(perm) && caller.Kind != ops.Anonymous,
+		},
 	}
+	if e.GetAudit().GetInProject() {
+		e.Project = ops.ProjectFrom(ctx)
+	}
+	describeRequest(e, c.request)
+	if reason != "" {
+		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; "+record.FormatEnum(result)
+	}
+	return e
+}
+
+func (c auditedCall) actor(st *catalog.State, caller ops.Caller, serverID string) string {
+	switch {
+	case c.user != "":
+		return "user " + c.user
+	case caller.Kind == ops.Admin:
+		return ops.CallerName(st, serverID, caller)
+	}
+	return cmp.Or(c.credential, "an unknown user")
+}
+
+func describeRequest(e *argonv1.Event, request any) {
 	if m, ok := request.(proto.Message); ok {
 		e.SubjectName = subjectOf(m.ProtoReflect())
 	}
-	if failed != nil {
-		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; failed"
+	if req, ok := request.(accessops.RoleRequest); ok {
+		b := req.GetBinding()
+		if e.Audit.InProject = ops.CheckName(catalog.KindProject, b.GetProject()) == nil; e.Audit.InProject {
+			e.Project = record.ProjectKey(b.GetProject())
+		}
+		e.Message = authz.Describe(b) + ", " + e.GetMessage()
+	}
+}
+
+// audit records a call in the catalog and in the server's log. The log gets the entry even if the
+// catalog does not.
+func (a *API) audit(ctx context.Context, c auditedCall) {
+	p := a.local.Parts()
+	if p == nil || p.View.State() == nil {
+		return
+	}
+	st := p.View.State()
+	e := c.entry(ctx, st, p.EntryServer(ctx))
+	if e == nil {
+		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
-	// Do not store audit entries for calls that entered the cluster through a confined server. A
-	// compromised confined server could make or forward enough calls to evict the older entries
-	// from the audit log.
-	recorded := !record.Confined(p.View.State().Servers.Get(p.EntryServer(ctx))) && p.Store.Audit.Append(ctx, e) == nil
-	a.log.Info("audit", "call", e.GetReason(), "name", e.GetSubjectName(), "by", who, "failed", failed != nil, "recorded", recorded)
+	// A compromised confined server could make enough calls to evict the older entries.
+	store := !record.Confined(st.Servers.Get(e.GetServerId())) && a.limiter.Take(p.Now(), auditBuckets(ctx, st, e.GetAudit())...) == 0
+	recorded := store && p.Store.Audit.Append(ctx, e) == nil
+	a.log.Info("audit", "call", e.GetReason(), "project", e.GetProject(), "name", e.GetSubjectName(), "by", c.actor(st, ops.CallerFrom(ctx), e.GetServerId()),
+		"from", e.GetAudit().GetSourceAddress(), "result", record.FormatEnum(e.GetAudit().GetResult()), "recorded", recorded)
+}
+
+// auditBuckets limits the entries about denied and failed calls, with which anybody could otherwise
+// evict the rest of the audit log. All anonymous callers share one bucket.
+func auditBuckets(ctx context.Context, st *catalog.State, e *argonv1.AuditEntry) []authn.Bucket {
+	if e.GetErrorReason() == "" || ops.IsClusterAdmin(ctx, st) {
+		return nil
+	}
+	key := "audit " + ops.UserOf(st, ops.CallerFrom(ctx)).GetMeta().GetId()
+	return []authn.Bucket{{Key: key, Burst: 200, Interval: time.Minute}}
 }
 
 // subjectOf returns the escaped name of the object that a request refers to, or "" if there is
 // none.
 func subjectOf(request protoreflect.Message) string {
-	for _, name := range []protoreflect.Name{"name", "machine", "volume", "client", "server", "header"} {
+	for _, name := range []protoreflect.Name{"name", "machine", "volume", "client", "server", "header", "start", "user", "group"} {
 		switch f := request.Descriptor().Fields().ByName(name); {
 		case f == nil || f.IsList() || f.IsMap() || !request.Has(f):
 		case f.Kind() == protoreflect.MessageKind:

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"crypto/tls"
+	"net"
 	"net/http"
 	"strings"
 	"time"
@@ -10,7 +11,10 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/control/authn"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 )
@@ -31,10 +35,8 @@ const (
 )
 
 // ForTLS attributes every call to the identity in the caller's client certificate, which the TLS
-// layer has verified against the cluster CA. A caller without a certificate can make only three
-// requests: join the cluster, download the installer with a token, or renew a server certificate.
-// These requests are limited in size and duration. Any other request without a certificate is
-// rejected without being read.
+// layer has verified against the cluster CA. A caller without a certificate is anonymous until the
+// API has verified the caller's token.
 func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var c ops.Caller
@@ -49,16 +51,68 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, erro
 				return
 			}
 		}
-		if c.Kind == ops.Anonymous {
-			if !allowsAnonymous(r.URL.Path) {
-				refuse(w, r, toConnect(errNoCertificate()))
-				return
-			}
+		if c.By == nil {
+			c.Address, _, _ = net.SplitHostPort(r.RemoteAddr)
+		}
+		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), c)))
+	})
+}
+
+// authenticated identifies the callers that have a session or an API token. An anonymous caller can
+// only log in, join the cluster, download the installer, or renew a server certificate. These
+// requests are limited in size and duration, and any other is rejected without being read.
+func (a *API) authenticated(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, c, token := r.Context(), ops.CallerFrom(r.Context()), bearerToken(r)
+		var err error
+		switch {
+		case allowsAnonymous(r.URL.Path):
 			r.Body = http.MaxBytesReader(w, r.Body, maxAdmission)
 			// If the deadline cannot be set, the worst outcome is a slow call.
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(admissionTimeout))
+		case token != "" && c.Server() == nil:
+			if c, err = a.identifyBearer(ctx, c.Address, token); err == nil {
+				peerlimit.Authenticated(r)
+			} else {
+				a.audit(ctx, auditedCall{procedure: r.URL.Path, err: err})
+			}
+		case c.Kind == ops.Anonymous:
+			err = errNoCertificate()
 		}
-		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), c)))
+		if err != nil {
+			a.refuseCall(w, r, err)
+			return
+		}
+		h.ServeHTTP(w, r.WithContext(ops.WithCaller(ctx, c)))
+	})
+}
+
+// identifyBearer returns the caller that a token proves.
+func (a *API) identifyBearer(ctx context.Context, address, token string) (c ops.Caller, err error) {
+	err = a.confirmDenial(ctx, func(p *ops.Parts, st *catalog.State) error {
+		credential := authn.FindCredential(st, token)
+		c = ops.Caller{Kind: ops.Bearer, ID: credential.GetMeta().GetId(), Expires: credential.GetExpires().AsTime(), Address: address}
+		return checkCredential(st, c, p.Now())
+	})
+	return c, err
+}
+
+// inProject selects the project that a request names. RPCs that act on the cluster or on an account
+// have no project, so a client can send the same header with every call.
+func (a *API) inProject(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		name := r.Header.Get(client.ProjectHeader)
+		if r.URL.Path == vncPath {
+			name = r.URL.Query().Get("project")
+		}
+		if name != "" && takesProject(permissionOf(procedureAt(r.URL.Path))) {
+			if err := ops.CheckName(catalog.KindProject, name); err != nil {
+				a.refuseCall(w, r, err)
+				return
+			}
+			r = r.WithContext(ops.WithProject(r.Context(), name))
+		}
+		h.ServeHTTP(w, r)
 	})
 }
 
@@ -77,8 +131,8 @@ func refuse(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 }
 
 func errNoCertificate() *ops.Error {
-	return ops.Errorf(ops.ReasonNoCertificate, "client certificate required").
-		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
+	return ops.Errorf(ops.ReasonNoCertificate, "a login, an API token or a client certificate is required").
+		Suggest(ops.Remedy(ops.ActionLogIn, "session", ""))
 }
 
 // stillKnown reports whether the calling server is still in the catalog, and its record has the
@@ -86,66 +140,4 @@ func errNoCertificate() *ops.Error {
 func stillKnown(st *catalog.State, c ops.Caller) bool {
 	s := st.Servers.Get(c.ID)
 	return s != nil && s.GetCertificateSerial() == c.Serial
-}
-
-// interceptor authorizes each call and maps each error to its Connect code.
-type interceptor struct{ api *API }
-
-func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
-	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-		err := i.api.authorize(ctx, req.Spec().Procedure)
-		if err == nil {
-			err = i.api.authorizeObject(ctx, req.Spec().Procedure, req.Any())
-		}
-		if err == nil {
-			var res connect.AnyResponse
-			res, err = next(ctx, req)
-			if i.api.audit(ctx, req.Spec().Procedure, req.Any(), err); err == nil {
-				return res, nil
-			}
-		}
-		return nil, i.api.asConnect(ctx, req.Spec().Procedure, err)
-	}
-}
-
-func (i interceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
-	return next
-}
-
-func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
-	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		err := i.api.authorize(ctx, conn.Spec().Procedure)
-		if err == nil {
-			err = next(ctx, &checkedStream{conn, func(first any) error {
-				if err := i.api.authorizeObject(ctx, conn.Spec().Procedure, first); err != nil {
-					return err
-				}
-				i.api.audit(ctx, conn.Spec().Procedure, first, nil)
-				return nil
-			}})
-		}
-		if err != nil {
-			return i.api.asConnect(ctx, conn.Spec().Procedure, err)
-		}
-		return nil
-	}
-}
-
-// checkedStream authorizes and audits a streaming call when its first message arrives, because that
-// message names the object that the call acts on.
-type checkedStream struct {
-	connect.StreamingHandlerConn
-	check func(first any) error // nil after it has succeeded
-}
-
-// Receive implements connect.StreamingHandlerConn.
-func (s *checkedStream) Receive(m any) error {
-	if err := s.StreamingHandlerConn.Receive(m); err != nil || s.check == nil {
-		return err
-	}
-	if err := s.check(m); err != nil {
-		return err
-	}
-	s.check = nil
-	return nil
 }

@@ -28,7 +28,9 @@ func checkServer(st *catalog.State, c ops.Caller, perm *argonv1.Permission) erro
 		return errRemovedServer(from.ID)
 	}
 	s := st.Servers.Get(from.ID)
-	if !record.Confined(s) || perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE {
+	// A confined server must not relay logins: it would see the passwords, and could forge the source
+	// addresses by which attempts are limited.
+	if !record.Confined(s) || perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE && perm.GetResource() != "session" {
 		return nil
 	}
 	allowed := perm.GetConfined() == argonv1.ConfinedAccess_CONFINED_ACCESS_FILTERED || perm.GetConfined() == argonv1.ConfinedAccess_CONFINED_ACCESS_ASSIGNED
@@ -67,7 +69,7 @@ func (a *API) authorizeObject(ctx context.Context, procedure string, request any
 		return err
 	}
 	ref := objectOf(perm, request)
-	if ops.CallerScope(ctx, p.View.State()).Has(ref) {
+	if ops.CallerScope(ctx, p.CachedState(ctx)).Has(ref) {
 		return nil
 	}
 	st, err := p.CurrentState(ctx) // the assignment may be newer than the view

@@ -72,6 +72,9 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 			err = ops.Errorf(ops.ReasonUnavailable, "%w", catalog.ErrPart)
 		}
 		if err != nil {
+			denied := a.begin(r.Context(), r.URL.Path, nil)
+			denied.err = err
+			a.audit(r.Context(), denied)
 			a.refuseCall(w, r, err)
 			return
 		}

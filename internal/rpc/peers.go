@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -84,11 +85,11 @@ type remoteMachines struct {
 }
 
 func (r remoteMachines) Console(ctx context.Context) ops.PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
-	return forwardBidiStream(r.self, r.client.Console(ctx))
+	return forwardBidiStream(ctx, r.self, r.client.Console(ctx))
 }
 
 func (r remoteMachines) Display(ctx context.Context) ops.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse] {
-	return forwardBidiStream(r.self, r.client.Display(ctx))
+	return forwardBidiStream(ctx, r.self, r.client.Display(ctx))
 }
 
 func (r remoteMachines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest) (ops.PeerResponses[argonv1.ScreenshotResponse], error) {
@@ -114,7 +115,7 @@ type remoteApps struct {
 }
 
 func (r remoteApps) ExecInApp(ctx context.Context) ops.PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse] {
-	return forwardBidiStream(r.self, r.client.ExecInApp(ctx))
+	return forwardBidiStream(ctx, r.self, r.client.ExecInApp(ctx))
 }
 
 func (r remoteApps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest) (ops.PeerResponses[argonv1.ReadAppLogResponse], error) {
@@ -164,21 +165,27 @@ type remoteImages struct {
 }
 
 func (r remoteImages) ImportImage(ctx context.Context) ops.PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse] {
-	return forwardBidiStream(r.self, r.client.ImportImage(ctx))
+	return forwardBidiStream(ctx, r.self, r.client.ImportImage(ctx))
 }
 
 func (r remoteImages) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error) {
 	return forwardUnary(ctx, r.self, req, r.client.CheckXenBoot)
 }
 
-func forwardedRequest[Req any](self string, m *Req) *connect.Request[Req] {
+// setForwarded marks a call as forwarded, and keeps it in the project of the original call.
+func setForwarded(ctx context.Context, header http.Header, self string) {
+	header.Set(forwarded, self)
+	header.Set(client.ProjectHeader, ops.ProjectFrom(ctx))
+}
+
+func forwardedRequest[Req any](ctx context.Context, self string, m *Req) *connect.Request[Req] {
 	req := connect.NewRequest(m)
-	req.Header().Set(forwarded, self)
+	setForwarded(ctx, req.Header(), self)
 	return req
 }
 
 func forwardUnary[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error)) (*Res, error) {
-	res, err := call(ctx, forwardedRequest(self, m))
+	res, err := call(ctx, forwardedRequest(ctx, self, m))
 	if err != nil {
 		return nil, fromConnect(err)
 	}
@@ -186,15 +193,15 @@ func forwardUnary[Req, Res any](ctx context.Context, self string, m *Req, call f
 }
 
 func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error)) (ops.PeerResponses[Res], error) {
-	stream, err := call(ctx, forwardedRequest(self, m))
+	stream, err := call(ctx, forwardedRequest(ctx, self, m))
 	if err != nil {
 		return nil, fromConnect(err)
 	}
 	return remoteResponses[Res]{stream}, nil
 }
 
-func forwardBidiStream[Req, Res any](self string, stream *connect.BidiStreamForClient[Req, Res]) ops.PeerStream[Req, Res] {
-	stream.RequestHeader().Set(forwarded, self)
+func forwardBidiStream[Req, Res any](ctx context.Context, self string, stream *connect.BidiStreamForClient[Req, Res]) ops.PeerStream[Req, Res] {
+	setForwarded(ctx, stream.RequestHeader(), self)
 	return remoteStream[Req, Res]{stream}
 }
 

@@ -1,18 +1,21 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authn"
+	"github.com/argon-cluster/argon/internal/control/authz"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -32,7 +35,10 @@ func methodOf(procedure string) protoreflect.MethodDescriptor {
 // if the declaration is missing or incomplete.
 func permissionOf(procedure string) *argonv1.Permission {
 	if procedure == metricsPath {
-		return &argonv1.Permission{Resource: "metrics", Verb: argonv1.Verb_VERB_READ, Audience: argonv1.Audience_AUDIENCE_USERS}
+		return &argonv1.Permission{
+			Resource: "metrics", Verb: argonv1.Verb_VERB_READ, Audience: argonv1.Audience_AUDIENCE_USERS,
+			Scope: argonv1.AccessScope_ACCESS_SCOPE_CLUSTER, Role: authz.Viewer,
+		}
 	}
 	method := methodOf(procedure)
 	if method == nil {
@@ -45,11 +51,22 @@ func permissionOf(procedure string) *argonv1.Permission {
 	return perm
 }
 
-// audited reports whether calls to a procedure by an administrator or API client are recorded in
-// the audit log.
-func audited(procedure string) bool {
-	verb := permissionOf(procedure).GetVerb()
-	return verb != argonv1.Verb_VERB_READ && verb != argonv1.Verb_VERB_READ_LOGS
+// procedureAt returns the RPC whose permission applies to a URL path.
+func procedureAt(path string) string {
+	if path == vncPath {
+		return argonv1connect.MachineServiceDisplayProcedure
+	}
+	return path
+}
+
+// actsOnProject reports whether an RPC acts on the objects of exactly one project.
+func actsOnProject(perm *argonv1.Permission) bool {
+	return perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT || perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_HOST
+}
+
+// takesProject reports whether an RPC acts on a project, or can be filtered by one.
+func takesProject(perm *argonv1.Permission) bool {
+	return actsOnProject(perm) || perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_ANY_PROJECT
 }
 
 // authorize returns an error unless the caller may call the procedure. Access to the specific
@@ -65,18 +82,41 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	if err := checkAudience(c, perm); err != nil {
 		return err
 	}
-	if perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE && c.By == nil {
-		return nil // the handler verifies the credential in the request
+	_, namesProject := ops.RequestedProject(ctx)
+	if c.By == nil && (perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || c.Kind == ops.Admin && !namesProject) {
+		return nil // The handler verifies the credential in the request, and the admin socket always works.
 	}
-	if c.Server() != nil {
-		if err := a.authorizeServer(ctx, c, perm); err != nil {
-			return err
+	if a.local.Parts() == nil && c.Kind != ops.Server && c.By == nil && worksWithoutCatalog(c, procedure) {
+		return nil
+	}
+	return a.confirmDenial(ctx, func(p *ops.Parts, st *catalog.State) error {
+		if c.Server() != nil {
+			if err := checkServer(st, c, perm); err != nil || c.Kind == ops.Server || perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE {
+				return err
+			}
 		}
+		return cmp.Or(checkCredential(st, c, p.Now()), checkRole(ctx, st, perm), checkProject(st, perm))
+	})
+}
+
+// worksWithoutCatalog reports whether a call is allowed while this server is waiting for a quorum
+// and knows no roles. Its status and metrics say nothing about any project then.
+func worksWithoutCatalog(c ops.Caller, procedure string) bool {
+	return c.Kind == ops.Admin || procedure == argonv1connect.ClusterServiceStatusProcedure || procedure == metricsPath
+}
+
+// confirmDenial runs a check on the cached catalog. The cache may not yet have a new server, session
+// or role, so a denial is confirmed against the current catalog.
+func (a *API) confirmDenial(ctx context.Context, check func(*ops.Parts, *catalog.State) error) error {
+	p, err := a.parts()
+	if err != nil || check(p, p.CachedState(ctx)) == nil {
+		return err
 	}
-	if c.Kind == ops.Client || c.Kind == ops.Monitor {
-		return a.checkClientNotRevoked(ctx, c)
+	st, err := p.CurrentState(ctx)
+	if err != nil {
+		return err
 	}
-	return nil
+	return check(p, st)
 }
 
 // checkAudience returns an error unless the permission grants access to this kind of caller, such
@@ -87,7 +127,7 @@ func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 		return nil
 	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != ops.Admin || c.By != nil):
 		return ops.Errorf(ops.ReasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
-	case c.Kind == ops.Anonymous || c.Kind > ops.Server:
+	case c.Kind == ops.Anonymous || c.Kind > ops.Bearer:
 		return errNoCertificate()
 	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != ops.Server || c.By != nil):
 		return ops.Errorf(ops.ReasonNotAllowed, "only servers of the cluster may make this call")
@@ -95,24 +135,6 @@ func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 		return ops.Errorf(ops.ReasonNotAllowed, "the certificate of %s is valid only for %s", c.ID, metricsPath)
 	}
 	return nil
-}
-
-// authorizeServer checks that the server that makes or forwards a call is allowed to do so. The
-// cached copy of the catalog may not yet show that a server has joined or has been given the vote
-// role, so a denial is confirmed against the current catalog.
-func (a *API) authorizeServer(ctx context.Context, c ops.Caller, perm *argonv1.Permission) error {
-	p, err := a.parts()
-	if err != nil {
-		return err
-	}
-	if checkServer(p.View.State(), c, perm) == nil {
-		return nil
-	}
-	st, err := p.CurrentState(ctx)
-	if err != nil {
-		return err
-	}
-	return checkServer(st, c, perm)
 }
 
 // authorizeIntroduction authorizes the Introduce RPC, with which servers exchange their addresses.
@@ -130,39 +152,51 @@ func (a *API) authorizeIntroduction(c ops.Caller) error {
 	return nil
 }
 
-// checkClientNotRevoked rejects revoked client certificates. If a valid certificate has no record,
-// it is recorded now so that it can be listed and revoked.
-func (a *API) checkClientNotRevoked(ctx context.Context, c ops.Caller) error {
-	p := a.local.Parts()
-	if p == nil {
-		return nil // there is no cluster to access yet
-	}
-	rec := p.View.State().Clients.Get(c.Serial)
-	if rec.GetRevoked() != nil {
-		return errRevoked(c)
-	}
-	// Do not create a catalog record for the client certificate of a forwarded call, because the
-	// forwarding server could invent any number of clients.
-	if rec == nil && c.By == nil {
-		a.recordClient(ctx, p, c)
+// checkCredential returns an error unless the caller's certificate or token, and its user, are still
+// valid.
+func checkCredential(st *catalog.State, c ops.Caller, now time.Time) error {
+	active := authz.Active(st, ops.UserOf(st, c))
+	switch c.Kind {
+	case ops.Bearer:
+		if r := st.Credentials.Get(c.ID); !active || authn.Expired(r, now) || r.GetType() == argonv1.CredentialType_CREDENTIAL_TYPE_LOGIN_LINK {
+			return ops.Errorf(ops.ReasonNoCertificate, "the session or API token has expired or was revoked").Suggest(ops.Remedy(ops.ActionLogIn, "session", ""))
+		}
+	case ops.Client, ops.Monitor:
+		// Only the record says whose certificate this is, so a certificate without one is refused.
+		if r := st.Clients.Get(c.Serial); r == nil || r.GetRevoked() != nil {
+			return ops.Errorf(ops.ReasonNotAllowed, "the certificate of client %s was revoked", c.ID).Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
+		} else if r.GetUserId() != "" && !active {
+			return ops.Errorf(ops.ReasonNotAllowed, "user %s is disabled", r.GetUser())
+		}
 	}
 	return nil
 }
 
-func errRevoked(c ops.Caller) error {
-	return ops.Errorf(ops.ReasonNotAllowed, "the certificate of client %s was revoked", c.ID).
-		Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
+// checkRole returns an error unless the caller has the role that an RPC requires. The error is the
+// same whether or not the project exists.
+func checkRole(ctx context.Context, st *catalog.State, perm *argonv1.Permission) error {
+	c, rights := ops.CallerFrom(ctx), ops.RightsOf(ctx, st)
+	if c.Kind == ops.Monitor || rights.Permits(perm, st.Project()) { // checkAudience limits a monitor.
+		return nil
+	}
+	who, role := ops.CallerName(st, "", c), record.FormatEnum(perm.GetRole())
+	switch {
+	case rights.Highest() == authz.None:
+		return ops.Errorf(ops.ReasonNotAllowed, "%s has no role yet: ask an admin to grant one", who)
+	case perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT:
+		return ops.Errorf(ops.ReasonNotAllowed, "%s needs the %s role in project %s", who, role, record.ProjectName(st.Project())).
+			Suggest(ops.Remedy(ops.ActionList, catalog.KindProject, ""))
+	case perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_ANY_PROJECT:
+		return ops.Errorf(ops.ReasonNotAllowed, "%s needs the %s role", who, role)
+	}
+	return ops.Errorf(ops.ReasonNotAllowed, "%s needs the %s role for the whole cluster", who, role)
 }
 
-// recordClient records a client certificate. A failure is only logged, and the next call retries.
-func (a *API) recordClient(ctx context.Context, p *ops.Parts, c ops.Caller) {
-	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
-	defer cancel()
-	err := p.Store.Clients.Create(bounded, &argonv1.ClientCertificate{
-		Serial: c.Serial, Client: c.ID, Created: timestamppb.New(p.Now()), Expires: timestamppb.New(c.Expires),
-		MetricsOnly: c.Kind == ops.Monitor,
-	})
-	if err != nil && !errors.Is(err, catalog.ErrExists) {
-		a.log.Warn("failed to save client certificate in the catalog", "client", c.ID, "err", err)
+// checkProject returns an error if the project of a call does not exist. A server that holds only
+// part of the catalog has no projects, and leaves the check to the voter.
+func checkProject(st *catalog.State, perm *argonv1.Permission) error {
+	if actsOnProject(perm) && st.ScopeServerID == "" && st.ProjectByKey(st.Project()) == nil {
+		return ops.NotFound(catalog.KindProject, st.Project())
 	}
+	return nil
 }

@@ -3,15 +3,19 @@ package rpc
 import (
 	"context"
 	"net/http"
+	"path"
 	"sync"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/authz"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
-// whileAuthorized aborts a call in progress if its client certificate is revoked. It also aborts
+// whileAuthorized aborts a call in progress if its credential is revoked or expires, or if its user
+// loses a role. It also aborts
 // the call if the server that made or forwarded it is removed or is no longer authorized. A removed
 // server's connection is closed when that server sends its next request. If the server sends no
 // further request, the connection times out.
@@ -21,8 +25,11 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 		if from := c.Server(); p != nil && from != nil && !stillKnown(p.View.State(), *from) {
 			w.Header().Set("Connection", "close") // net/http honours this for HTTP/2 as well
 		}
-		authorized := revocable(c, r.URL.Path)
-		if p == nil || authorized == nil {
+		var authorized func(*catalog.State) bool
+		if p != nil {
+			authorized = revocable(r.Context(), p, procedureAt(r.URL.Path))
+		}
+		if authorized == nil {
 			h.ServeHTTP(w, r)
 			return
 		}
@@ -30,7 +37,7 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 		ctx, cancel := context.WithCancel(r.Context())
 		var watching sync.WaitGroup
 		watching.Go(func() {
-			if !untilRevoked(ctx, p.View, authorized, was) {
+			if !untilRevoked(ctx, p, authorized, was) {
 				return
 			}
 			cancel()
@@ -47,41 +54,65 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 
 // revocable returns a function that reports whether a call in progress is still authorized. It
 // returns nil for calls that are exempt from being aborted.
-func revocable(c ops.Caller, path string) func(*catalog.State) bool {
-	// A client that revokes its own certificate still gets the response.
-	client := c.Kind == ops.Client && path != argonv1connect.ClusterServiceRevokeClientProcedure
-	if path == vncPath {
-		path = argonv1connect.MachineServiceDisplayProcedure
-	}
+func revocable(ctx context.Context, p *ops.Parts, path string) func(*catalog.State) bool {
+	c := ops.CallerFrom(ctx)
+	user := (c.Kind == ops.Client || c.Kind == ops.Bearer) && !changesAccess(path)
 	// Unary calls made by a server are never aborted, so that a server can remove itself from the
 	// cluster. The FollowCatalog stream is not aborted either, because a server learns of its own
 	// removal from that stream. The stream ends after it has reported the removal.
 	method := methodOf(path)
 	server := c.Server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
 		path != argonv1connect.CatalogServiceFollowCatalogProcedure
-	if !client && !server {
+	if !user && !server {
 		return nil
 	}
-	perm := permissionOf(path)
+	perm, had := permissionOf(path), ops.RightsOf(ctx, p.View.State())
 	return func(st *catalog.State) bool {
-		return (!client || st.Clients.Get(c.Serial).GetRevoked() == nil) && (!server || checkServer(st, c, perm) == nil)
+		if server && checkServer(st, c, perm) != nil {
+			return false
+		}
+		before, rights := had, ops.RightsOf(ctx, st)
+		had = rights
+		return !user || checkCredential(st, c, p.Now()) == nil && rights.Permits(perm, ops.ProjectFrom(ctx)) && filterHolds(path, perm, before, rights)
 	}
+}
+
+// changesAccess reports whether an RPC can revoke the caller's own access. Such a call still gets
+// its response.
+func changesAccess(procedure string) bool {
+	service := path.Base(path.Dir(procedure))
+	return service == argonv1connect.AuthServiceName || service == argonv1connect.AccessServiceName || procedure == argonv1connect.ClusterServiceRevokeClientProcedure
+}
+
+// filterHolds reports whether a handler that filters its responses by the caller's earlier rights
+// may continue. The console's watch also restarts when the caller gains a role.
+func filterHolds(procedure string, perm *argonv1.Permission, before, now authz.Rights) bool {
+	if procedure == argonv1connect.WatchServiceWatchClusterProcedure && !before.Includes(now) {
+		return false
+	}
+	return perm.GetScope() != argonv1.AccessScope_ACCESS_SCOPE_ANY_PROJECT || now.Includes(before)
 }
 
 // untilRevoked waits until a call loses its authorization, and reports whether that happened before
 // ctx ended. The callback reports whether the call is authorized, and the last argument is the
 // callback's initial result. A call that was never authorized is not aborted here, because the
 // interceptor rejects it with a proper error.
-func untilRevoked(ctx context.Context, view *catalog.View, authorized func(*catalog.State) bool, was bool) bool {
+func untilRevoked(ctx context.Context, p *ops.Parts, authorized func(*catalog.State) bool, was bool) bool {
+	var expired <-chan time.Time
+	if c := ops.CallerFrom(ctx); c.Kind != ops.Server && c.Expires.After(p.Now()) {
+		expired = time.After(c.Expires.Sub(p.Now()))
+	}
 	for {
-		changed := view.ChangedAmong(catalog.KindClient, catalog.KindServer)
-		is := authorized(view.State())
+		changed := p.View.ChangedAmong(catalog.KindClient, catalog.KindServer, catalog.KindCredential, catalog.KindUser, catalog.KindGroup, catalog.KindCluster)
+		is := authorized(p.View.State())
 		if was && !is {
 			return true
 		}
 		was = is
 		select {
 		case <-changed:
+		case <-expired:
+			return true
 		case <-ctx.Done():
 			return false
 		}

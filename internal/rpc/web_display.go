@@ -8,6 +8,7 @@ import (
 	"connectrpc.com/connect"
 	"github.com/coder/websocket"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 )
@@ -19,12 +20,16 @@ const maxFrame = 1 << 20
 // expects. It requires the same permission as the Display RPC, and rejects cross-origin requests.
 func (a *API) webDisplay(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
+	c := a.begin(ctx, procedureAt(vncPath), &argonv1.DisplayRequest{Name: r.URL.Query().Get("machine")})
 	screen, err := a.webScreen(ctx, r)
+	c.err = err
+	defer a.audit(ctx, c)
 	if err != nil {
 		a.writeHTTPError(w, r, err)
 		return
 	}
 	defer screen.Close()
+	a.audit(ctx, c.opening())
 	socket, err := websocket.Accept(w, r, &websocket.AcceptOptions{Subprotocols: []string{"binary"}})
 	if err != nil {
 		return // Accept has already written the response.

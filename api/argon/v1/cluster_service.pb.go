@@ -4130,7 +4130,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xae\x13\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xab\x13\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -4150,9 +4150,9 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"ListTokens\x12\x1b.argon.v1.ListTokensRequest\x1a\x1c.argon.v1.ListTokensResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\x05token\x10\x01\x18\x018\x02@\x04\x12_\n" +
 	"\vDeleteToken\x12\x1c.argon.v1.DeleteTokenRequest\x1a\x1d.argon.v1.DeleteTokenResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05token\x10\b\x18\x018\x02@\x04\x12\x81\x01\n" +
-	"\x16IssueClientCertificate\x12'.argon.v1.IssueClientCertificateRequest\x1a(.argon.v1.IssueClientCertificateResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06client\x10\x06\x18\x018\x02@\x04\x12`\n" +
+	"\x05token\x10\b\x18\x018\x02@\x04\x12\x7f\n" +
+	"\x16IssueClientCertificate\x12'.argon.v1.IssueClientCertificateRequest\x1a(.argon.v1.IssueClientCertificateResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\x06client\x10\x06\x18\x018\x05\x12`\n" +
 	"\vListClients\x12\x1c.argon.v1.ListClientsRequest\x1a\x1d.argon.v1.ListClientsResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06client\x10\x01\x18\x018\x02@\x04\x12c\n" +
 	"\fRevokeClient\x12\x1d.argon.v1.RevokeClientRequest\x1a\x1e.argon.v1.RevokeClientResponse\"\x14\x8a\xb5\x18\x10\n" +

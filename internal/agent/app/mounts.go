@@ -32,6 +32,7 @@ const cephTimeout = time.Minute
 // AddShares adds the shares that a starting instance mounts to its container's spec. dir is the
 // instance's persistent directory on this server.
 func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *argonv1.Machine, dir string, to *container.Spec) (err error) {
+	st = st.InProjectOf(m)
 	if to.Shares, err = shares.Mounts(st, m); err != nil {
 		return err
 	}

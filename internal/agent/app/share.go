@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/fileserver"
@@ -49,7 +50,7 @@ func (s *Services) addFileServerServices(to *containerdriver.Service, sockets ma
 // serveFileServer sends a file server its export and receives its usage, until the connection fails
 // or ctx is done. The file server reconnects after a failure.
 func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *argonv1.Machine) {
-	name := m.GetMeta().GetName()
+	name := record.QualifiedName(m)
 	defer s.shareUsage.set(name, nil)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -66,7 +67,7 @@ func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *argonv
 			if err := in.Decode(&u); err != nil {
 				return err
 			}
-			s.shareUsage.set(name, &argonv1.ShareUsage{Name: name, UsedBytes: u.UsedBytes, TotalBytes: u.TotalBytes, Files: u.Files})
+			s.shareUsage.set(name, &argonv1.ShareUsage{Name: m.GetMeta().GetName(), Project: m.GetMeta().GetProject(), UsedBytes: u.UsedBytes, TotalBytes: u.TotalBytes, Files: u.Files})
 		}
 	})
 	s.log.Debug("a file server disconnected", "share", name, "err", g.Wait())

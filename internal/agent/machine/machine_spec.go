@@ -98,7 +98,7 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 func (l *launcher) kernelOf(m *argonv1.Machine) (hypervisor.Kernel, error) {
 	var paths [2]string
 	for n, name := range record.BootImages(m) {
-		i := catalog.Named(&l.View.State().Images, name)
+		i := catalog.NamedIn(&l.View.State().Images, m.GetMeta().GetProject(), name)
 		if i == nil {
 			return hypervisor.Kernel{}, fmt.Errorf("image %s for direct kernel boot no longer exists", name)
 		}

@@ -68,7 +68,7 @@ func withMachinesOrderedOff(st *catalog.State, serverID string, leaving bool, ha
 // cached data to a file server. A server that is leaving considers only its own guests, because it
 // may lack the quorum to learn about others.
 func hasActiveClients(st *catalog.State, fileServer *argonv1.Machine, leaving bool, hasGuest func(machineID string) bool) bool {
-	for m := range st.MachinesSharing(fileServer.GetMeta().GetName()) {
+	for m := range st.InProjectOf(fileServer).MachinesSharing(fileServer.GetMeta().GetName()) {
 		if hasGuest(m.GetMeta().GetId()) || !leaving && !record.AtRest(m) && st.Leases.Has(m.GetAssignment().GetServerId()) {
 			return true
 		}

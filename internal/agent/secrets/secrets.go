@@ -221,7 +221,7 @@ func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *arg
 	if record.Confined(st.Servers.Get(m.serverID)) {
 		return m.fetchSecretValue(ctx, st, &argonv1.FetchSecretValueRequest{MachineId: of.GetMeta().GetId(), Name: use.GetName(), Version: use.GetVersion()})
 	}
-	s := catalog.Named(&st.Secrets, use.GetName())
+	s := catalog.NamedIn(&st.Secrets, of.GetMeta().GetProject(), use.GetName())
 	if s == nil {
 		return nil, fmt.Errorf("secret %s does not exist", use.GetName())
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -115,11 +116,9 @@ func (v *Volumes) JoinSnapshot(ctx context.Context, group string, volumes int, s
 // Notes returns a function that records each volume.Note as an event for the operator.
 func Notes(events *catalog.EventQueue, view *catalog.View) func(string, volume.Note) {
 	return func(volumeID string, n volume.Note) {
-		events.Put(&argonv1.Event{
-			Severity: n.Severity, Kind: "volume", SubjectId: volumeID,
-			SubjectName: view.State().Volumes.Get(volumeID).GetMeta().GetName(),
-			Reason:      n.Reason, Message: n.Message,
-		})
+		if v := view.State().Volumes.Get(volumeID); v != nil { // Without the record, the event's project is unknown.
+			events.Put(record.VolumeEvent(v, n.Severity, n.Reason, n.Message))
+		}
 	}
 }
 

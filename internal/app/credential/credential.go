@@ -60,6 +60,15 @@ func Seed(key []byte) ([]byte, error) {
 	return hkdf.Key(sha256.New, key, nil, "argon programs' authority", 32)
 }
 
+// ProjectSeed returns the seed of a project's app CA. Each project has its own CA, because apps in
+// different projects can have the same name. The default project uses the cluster's seed.
+func ProjectSeed(seed []byte, project string) ([]byte, error) {
+	if project == "" {
+		return seed, nil
+	}
+	return hkdf.Key(sha256.New, seed, nil, "argon app CA of project "+project, len(seed))
+}
+
 // Derive computes the CA from its seed.
 func Derive(seed []byte, clusterID string) (*CA, error) {
 	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)

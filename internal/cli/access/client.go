@@ -45,11 +45,11 @@ func clientListCommand(sess *session.Session) *cobra.Command {
 		return output.PrintList(sess.Out, *f, list, []output.Column[certificate]{
 			{Name: "name", Value: func(c certificate) output.Cell { return output.Plain(c.GetClient()) }},
 			{Name: "state", Value: clientState},
-			{Name: "scope", Value: func(c certificate) output.Cell {
+			{Name: "user", Value: func(c certificate) output.Cell {
 				if c.GetMetricsOnly() {
-					return output.Plain("metrics")
+					return output.Plain("(metrics only)")
 				}
-				return output.Plain("all")
+				return output.Plain(cmp.Or(c.GetUser(), "(cluster admin)"))
 			}},
 			{Name: "expires", Value: func(c certificate) output.Cell { return output.Plain(output.Time(c.GetExpires())) }},
 			{Name: "issued by", Value: func(c certificate) output.Cell { return output.Plain(cmp.Or(c.GetIssuedBy(), "-")) }},
@@ -124,7 +124,7 @@ func clientCreateCommand(sess *session.Session) *cobra.Command {
 		Use:   "create NAME DIR",
 		Short: "Create a client certificate for a remote administrator",
 		Long: `Creates a client certificate and key in the new directory DIR, together with the
-list of servers. Anyone who has the directory can administer the cluster: copy
+list of servers. Anyone who has the directory has the roles of its user: copy
 it to ~/.config/argon on the other host, and delete it here. Commands on that
 host use the first server that responds and keep the list up to date. Use
 --server or $ARGON_SERVER to select other servers.
@@ -140,6 +140,9 @@ GET /metrics, on every server.`,
 	}
 	cmd.Flags().DurationVar(&ttl, "ttl", 365*24*time.Hour, "validity period of the certificate")
 	cmd.Flags().BoolVar(&onlyMetrics, "metrics-only", false, "restrict the certificate to reading metrics")
+	user := cmd.Flags().String("user", "", "issue the certificate to the user `NAME` (default: you, or \"admin\" on a server)")
+	completion.Flag(sess, cmd, "user", completion.UserNames)
+	cmd.MarkFlagsMutuallyExclusive("user", "metrics-only")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if _, err := cliflag.WholeSeconds(ttl); err != nil {
 			return command.Usagef(cmd, "--ttl %v: %v", ttl, err)
@@ -147,7 +150,9 @@ GET /metrics, on every server.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		request := c.RequestCredentials
+		request := func(ctx context.Context, name string, ttl time.Duration) (*client.Credentials, error) {
+			return c.RequestUserCredentials(ctx, name, *user, ttl)
+		}
 		if onlyMetrics {
 			request = c.RequestMetricsCredentials
 		}
@@ -159,6 +164,9 @@ GET /metrics, on every server.`,
 			return err
 		}
 		fmt.Fprintf(sess.Out, "certificate of %s written to %s\n", args[0], args[1])
+		if *user == "" && !onlyMetrics {
+			fmt.Fprintln(sess.Err, "the certificate has the rights of a cluster admin; use --user to issue it to another user")
+		}
 		return nil
 	})
 	return cmd

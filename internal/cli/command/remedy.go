@@ -64,6 +64,8 @@ var adviceByAction = map[argonv1.RemedyAction]string{
 	argonv1.RemedyAction_REMEDY_ACTION_PUBLISH_PORT:           "publish a port with `argon machine set {name} --publish`",
 	argonv1.RemedyAction_REMEDY_ACTION_ASK_VOTER:              "run `argon status` on {name}",
 	argonv1.RemedyAction_REMEDY_ACTION_CONFIRM_OFF:            "reconnect the server, or power it off and run `argon server confirm-off {name}`",
+	argonv1.RemedyAction_REMEDY_ACTION_LOG_IN:                 "log in with `argon login`",
+	argonv1.RemedyAction_REMEDY_ACTION_ALLOW_HOST_ACCESS:      "a cluster admin can allow it with `argon project set {name} --allow {arg=emulation}`",
 	argonv1.RemedyAction_REMEDY_ACTION_CHANGE_HARDWARE:        "use `argon machine set {name} {flags}`",
 }
 

@@ -13,6 +13,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -99,9 +101,23 @@ func upCommand(sess *session.Session, dir *string) *cobra.Command {
 			return err
 		}
 		fmt.Fprintf(sess.Out, "\nto use them: argon --dir %s status\nto stop them: argon dev down%s\n", c.Servers()[0].Dir, dirFlag(*dir))
-		return nil
+		return printLoginLink(cmd.Context(), sess, c.Servers()[0])
 	}
 	return cmd
+}
+
+func printLoginLink(ctx context.Context, sess *session.Session, s *devcluster.Server) error {
+	c, err := s.Client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	link, err := client.Call(ctx, c.Auth.CreateLoginLink, &argonv1.CreateLoginLinkRequest{})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(sess.Out, "web console: %s\n", link.GetUrl())
+	return nil
 }
 
 func dirFlag(dir string) string {

@@ -150,7 +150,9 @@ var Columns = []output.Column[*argonv1.Event]{
 	{Name: "time", Value: func(e *argonv1.Event) output.Cell { return output.Plain(output.Time(e.GetTime())) }},
 	{Name: "severity", Value: eventSeverity},
 	{Name: "kind", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetKind()) }},
-	{Name: "name", Value: func(e *argonv1.Event) output.Cell { return output.Plain(cmp.Or(e.GetSubjectName(), e.GetSubjectId())) }},
+	{Name: "name", Value: func(e *argonv1.Event) output.Cell {
+		return output.Plain(record.Qualify(e.GetProject(), cmp.Or(e.GetSubjectName(), e.GetSubjectId())))
+	}},
 	{Name: "reason", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetReason()) }},
 	{Name: "message", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetMessage()) }},
 }

@@ -3,20 +3,19 @@ package secret
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -88,12 +87,11 @@ update --help"). Machines get the new value at their next start.`,
 
 // readSecret reads a secret's value.
 func readSecret(ctx context.Context, sess *session.Session, name, file string) (value []byte, err error) {
-	in, ok := sess.In.(*os.File)
 	switch {
 	case file != "-":
 		value, err = os.ReadFile(file)
-	case ok && output.IsTerminal(sess.In):
-		value, err = promptSecret(ctx, sess, name, int(in.Fd()))
+	case output.IsTerminal(sess.In):
+		value, err = confirm.ReadHiddenTwice(ctx, sess, "secret "+name)
 	default:
 		value, err = io.ReadAll(io.LimitReader(sess.In, maxSecretInput))
 	}
@@ -107,41 +105,6 @@ func readSecret(ctx context.Context, sess *session.Session, name, file string) (
 		return nil, fmt.Errorf("secret %s: value is empty", name)
 	}
 	return value, nil
-}
-
-// promptSecret prompts twice for a secret's value, without echo.
-func promptSecret(ctx context.Context, sess *session.Session, name string, terminal int) ([]byte, error) {
-	was, err := term.GetState(terminal)
-	if err != nil {
-		return nil, err
-	}
-	type answer struct {
-		typed []byte
-		err   error
-	}
-	var typed [2][]byte
-	for i, question := range []string{"secret " + name + ": ", "repeat: "} {
-		fmt.Fprint(sess.Err, question)
-		read := make(chan answer, 1)
-		go func() { // if there is no input, this goroutine ends with the process
-			line, err := term.ReadPassword(terminal)
-			read <- answer{line, err}
-		}()
-		select {
-		case one := <-read:
-			fmt.Fprintln(sess.Err)
-			if typed[i] = one.typed; one.err != nil {
-				return nil, one.err
-			}
-		case <-ctx.Done():
-			fmt.Fprintln(sess.Err)
-			return nil, errors.Join(ctx.Err(), term.Restore(terminal, was))
-		}
-	}
-	if !bytes.Equal(typed[0], typed[1]) {
-		return nil, errors.New("the two entered values do not match")
-	}
-	return typed[0], nil
 }
 
 func listCommand(sess *session.Session) *cobra.Command {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -12,7 +13,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/query"
 )
 
@@ -28,14 +32,18 @@ func (s *Session) CredentialsDir() (string, error) {
 	return filepath.Join(config, "argon"), nil
 }
 
-// listedServers returns the server addresses that were saved with the client certificate, or "" if
-// the command should use the local server instead. The local server is used only if no certificate
-// directory was specified. In addition, a local server must be running or ARGON_DIR must be set.
+// PrefersSocket reports whether commands use the local server rather than saved credentials. That is
+// the case if no credentials directory was specified, and a local server runs or ARGON_DIR is set.
+func (s *Session) PrefersSocket() bool {
+	_, err := os.Lstat(client.SocketPath(client.DefaultDir))
+	return cmp.Or(s.Certs, os.Getenv("ARGON_CERTS")) == "" && (err == nil || os.Getenv("ARGON_DIR") != "")
+}
+
+// listedServers returns the server addresses that were saved with the credentials, or "" if the
+// command should use the local server instead.
 func (s *Session) listedServers() string {
-	if cmp.Or(s.Certs, os.Getenv("ARGON_CERTS")) == "" {
-		if _, err := os.Lstat(client.SocketPath(client.DefaultDir)); err == nil || os.Getenv("ARGON_DIR") != "" {
-			return ""
-		}
+	if s.PrefersSocket() {
+		return ""
 	}
 	dir, err := s.CredentialsDir()
 	if err != nil {
@@ -73,6 +81,34 @@ func (s *Session) refreshServers(ctx context.Context, c *client.Client) {
 	}
 	if i := slices.Index(servers, answered); i > 0 {
 		servers = slices.Insert(slices.Delete(servers, i, i+1), 0, answered)
+	} else if i < 0 { // The console name may be the only address that this host can reach.
+		servers = slices.Insert(servers, 0, answered)
 	}
 	_ = client.SaveServers(dir, servers)
+}
+
+// projectFile is the file in the credentials directory that names the default project.
+const projectFile = "project"
+
+// savedProject returns the project that was saved with the credentials. It does not apply to the
+// admin socket, which may belong to another cluster.
+func (s *Session) savedProject() string {
+	dir, err := s.CredentialsDir()
+	if err != nil || s.Server == "" {
+		return ""
+	}
+	name, _ := os.ReadFile(filepath.Join(dir, projectFile)) // The file is optional.
+	return strings.TrimSpace(string(name))
+}
+
+// SaveProject sets the project that commands use with the saved credentials.
+func (s *Session) SaveProject(name string) error {
+	dir, err := s.CredentialsDir()
+	if err != nil {
+		return err
+	}
+	if err := renameio.WriteFile(filepath.Join(dir, projectFile), []byte(record.ProjectKey(name)+"\n"), 0o644); err != nil {
+		return fmt.Errorf("save the default project: %w", err)
+	}
+	return nil
 }

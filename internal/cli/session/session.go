@@ -3,6 +3,7 @@ package session
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"os"
 	"os/signal"
@@ -25,7 +26,7 @@ type Session struct {
 	Now      func() time.Time
 
 	// The global flags.
-	Dir, Socket, Server, Certs string
+	Dir, Socket, Server, Certs, Project string
 	// Started is set once a command's arguments are valid and its body has started.
 	Started bool
 }
@@ -39,6 +40,7 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 	case !local:
 		s.Server = cmp.Or(s.Server, os.Getenv("ARGON_SERVER"), s.listedServers())
 	}
+	s.Project = cmp.Or(s.Project, os.Getenv("ARGON_PROJECT"), s.savedProject())
 	var err error
 	s.Dir, err = filepath.Abs(cmp.Or(s.Dir, os.Getenv("ARGON_DIR"), client.DefaultDir))
 	return err
@@ -47,18 +49,24 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 // Dial creates a client from the connection flags.
 func (s *Session) Dial() (*client.Client, error) {
 	interceptors := []connect.Interceptor{command.HintInterceptor{}}
+	if s.Server == "" && os.Getenv("ARGON_TOKEN") != "" {
+		return nil, errors.New("ARGON_TOKEN is set, but the admin socket does not use tokens: add --server, or unset the variable")
+	}
 	if s.Server == "" {
-		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir)), Interceptors: interceptors})
+		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir)), Project: s.Project, Interceptors: interceptors})
 	}
 	certs, err := s.CredentialsDir()
 	if err != nil {
 		return nil, err
 	}
 	credentials, err := client.LoadCredentials(certs)
+	if token := os.Getenv("ARGON_TOKEN"); token != "" {
+		credentials, err = client.LoadWithToken(certs, token)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return client.Dial(client.Options{Address: s.Server, Credentials: credentials, Interceptors: interceptors})
+	return client.Dial(client.Options{Address: s.Server, Credentials: credentials, Project: s.Project, Interceptors: interceptors})
 }
 
 // WithClient adapts a function that needs a client to a cobra RunE function.

@@ -22,7 +22,7 @@ import (
 // IssueClient signs a certificate for a remote administrator and records it in the catalog. req
 // carries a DER-encoded PKCS #10 request. The "life" argument is the certificate's lifetime, and
 // the "by" argument identifies the requester.
-func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, life time.Duration, by string) (string, error) {
+func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, life time.Duration, by string) (string, error) {
 	p, err := i.Session()
 	if err != nil {
 		return "", err
@@ -49,7 +49,7 @@ func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertif
 	}
 	err = p.Store.Clients.Create(ctx, &argonv1.ClientCertificate{
 		Serial: pki.SerialOf(cert), Client: who.ID, Created: timestamppb.New(now), Expires: timestamppb.New(cert.NotAfter), IssuedBy: by,
-		MetricsOnly: req.GetMetricsOnly(), Authority: record.CAID(caPEM),
+		MetricsOnly: req.GetMetricsOnly(), Authority: record.CAID(caPEM), UserId: owner.GetMeta().GetId(), User: owner.GetMeta().GetName(),
 	})
 	if err != nil {
 		return "", err

@@ -201,6 +201,7 @@ func (c call) appendEvents(ctx context.Context, req *confinedv1.AppendEventsRequ
 		if err := checkReport(e, maxEvent); err != nil {
 			return nil, err
 		}
+		e.Audit = nil
 		e.ServerId = c.caller // Events.Append assigns the ID, so no event can be overwritten.
 	}
 	if err := c.spend(ctx, req, minWrite*len(events)); err != nil {

@@ -37,6 +37,14 @@ func (h *HTTP) Apply(s *http.Server) {
 	}
 }
 
+// Authenticated stops counting a request's connection as unauthenticated. A handler calls it once a
+// peer without a certificate has presented a valid token.
+func Authenticated(r *http.Request) {
+	if pending, _ := r.Context().Value(pendingKey{}).(*PendingConn); pending != nil {
+		pending.Authenticated()
+	}
+}
+
 // pendingOf returns the PendingConn below a TLS connection, or nil.
 func pendingOf(conn net.Conn) *PendingConn {
 	if secure, ok := conn.(*tls.Conn); ok {

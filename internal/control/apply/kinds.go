@@ -45,6 +45,9 @@ type kind struct {
 // name returns the kind's name in documents.
 func (k kind) name() string { return cmp.Or(k.alias, k.record) }
 
+// clusterWide reports whether resources of this kind belong to the cluster and not to a project.
+func (k kind) clusterWide() bool { return !catalog.OwnedByProjects(k.record) }
+
 // kindFirewall is the name that YAML documents use for catalog.KindFirewallRule. The CLI command
 // for firewall rules has the same name.
 const kindFirewall = "firewall"
@@ -68,6 +71,27 @@ var kinds = []kind{
 		defaulted:  []string{"spec.overlay.subnets"},
 		read:       (*State).readNetworks,
 		write:      writeNetwork,
+	},
+	{
+		record:     catalog.KindProject,
+		request:    &argonv1.CreateProjectRequest{},
+		changeable: []string{"spec"},
+		read:       (*State).readProjects,
+		write:      writeProject,
+	},
+	{
+		record:     catalog.KindGroup,
+		request:    &argonv1.CreateGroupRequest{},
+		changeable: []string{"spec"},
+		read:       (*State).readGroups,
+		write:      writeGroup,
+	},
+	{
+		record:     catalog.KindUser,
+		request:    &argonv1.CreateUserRequest{},
+		changeable: []string{"spec"},
+		read:       (*State).readUsers,
+		write:      writeUser,
 	},
 	{
 		record:     catalog.KindStore,

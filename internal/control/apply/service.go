@@ -13,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/accessops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
@@ -25,8 +26,9 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// AuditFunc records a call of an operation, such as "CreateMachine", in the audit log.
-type AuditFunc func(ctx context.Context, operation string, request any, err error)
+// CallFunc authorizes, runs and audits an operation as if the client had called the RPC that takes
+// the given request. It passes run the context that the RPC would have.
+type CallFunc func(ctx context.Context, request proto.Message, run func(context.Context) error) error
 
 // Service implements the operations of ResourceService. It is safe for concurrent use.
 type Service struct {
@@ -40,12 +42,13 @@ type Service struct {
 	Stores      storeops.Stores
 	Firewall    networkops.Firewall
 	FloatingIPs networkops.FloatingIPs
+	Access      accessops.Access
 
-	audit AuditFunc
+	call CallFunc
 }
 
-// NewService returns a Service that reports every change to the "audit" function.
-func NewService(p *ops.Parts, freezer *volumeops.Freezer, audit AuditFunc) Service {
+// NewService returns a Service that makes every change through the "call" function.
+func NewService(p *ops.Parts, freezer *volumeops.Freezer, call CallFunc) Service {
 	return Service{
 		Parts:       p,
 		Images:      imageops.Images{Parts: p},
@@ -57,7 +60,8 @@ func NewService(p *ops.Parts, freezer *volumeops.Freezer, audit AuditFunc) Servi
 		Stores:      storeops.Stores{Parts: p},
 		Firewall:    networkops.Firewall{Parts: p},
 		FloatingIPs: networkops.FloatingIPs{Parts: p},
-		audit:       audit,
+		Access:      accessops.Access{Parts: p},
+		call:        call,
 	}
 }
 
@@ -68,11 +72,14 @@ func query[Req, Res proto.Message](ctx context.Context, op func(context.Context,
 	return proto.CloneOf(res), err
 }
 
-// mutate calls an API operation and records the call in the audit log, as if a client had made it
+// mutate calls an API operation with authorization and auditing, as if a client had made it
 // directly. It passes a copy of the request, because the operation may modify its argument.
 func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(context.Context, Req) (Res, error), req Req) (Res, error) {
-	res, err := op(ctx, proto.CloneOf(req))
-	c.audit(ctx, strings.TrimSuffix(string(req.ProtoReflect().Descriptor().Name()), "Request"), req, err)
+	var res Res
+	err := c.call(ctx, req, func(ctx context.Context) (err error) {
+		res, err = op(ctx, proto.CloneOf(req))
+		return err
+	})
 	return res, err
 }
 

@@ -67,10 +67,15 @@ func (p *State) refer(kind string, meta *argonv1.Meta, words ...string) {
 	}
 }
 
-// ReadState reads all resources from the cluster.
+// ReadState reads the resources of the call's project and, for a cluster admin, the cluster-wide
+// resources.
 func ReadState(ctx context.Context, c Service) (*State, error) {
 	p := newState()
+	admin := ops.IsClusterAdmin(ctx, c.Parts.CachedState(ctx))
 	for _, k := range slices.Concat(kinds, referencedKinds) {
+		if !admin && k.clusterWide() && k.write != nil {
+			continue
+		}
 		if err := k.read(p, ctx, c); err != nil {
 			return nil, err
 		}
@@ -106,6 +111,10 @@ func (p *State) readNetworks(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{})
 	for _, v := range list.GetNetworks() {
 		n := v.GetNetwork()
+		if n.GetMeta().GetProject() != ops.ProjectFrom(ctx) { // The project may use a shared network, but not define it.
+			p.refer(catalog.KindNetwork, n.GetMeta(), n.GetMeta().GetName())
+			continue
+		}
 		p.add(catalog.KindNetwork, n.GetMeta(), &argonv1.CreateNetworkRequest{Name: n.GetMeta().GetName(), Spec: n.GetSpec()})
 	}
 	p.names[resource(catalog.KindNetwork, "user")] = "user"
@@ -199,7 +208,7 @@ func (p *State) readSecrets(ctx context.Context, c Service) error {
 	if err != nil {
 		return err
 	}
-	for s := range st.Secrets.Values() {
+	for s := range st.Secrets.InProject() {
 		p.refer(catalog.KindSecret, s.GetMeta(), s.GetMeta().GetName())
 	}
 	return nil

@@ -4,6 +4,7 @@
 package authz
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -146,4 +147,12 @@ func IsProjectEvent(e *argonv1.Event) bool {
 		return e.GetAudit().GetInProject()
 	}
 	return catalog.OwnedByProjects(e.GetKind()) || slices.Contains([]string{"instance", "share"}, e.GetKind())
+}
+
+// Describe returns a binding in words, such as "editor in project shop" or "cluster admin".
+func Describe(b *argonv1.RoleBinding) string {
+	if b.GetCluster() {
+		return "cluster " + record.FormatEnum(b.GetRole())
+	}
+	return fmt.Sprintf("%s in project %.63s", record.FormatEnum(b.GetRole()), b.GetProject())
 }

@@ -74,11 +74,11 @@ func (p *Planner) app(g *argonv1.App) {
 // returns the reason, and a later plan retries.
 func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem string) {
 	name := apps.Name(g, place.Number)
-	if other := catalog.Named(&p.st.Machines, name); other != nil {
+	if other := catalog.NamedIn(&p.st.Machines, g.GetMeta().GetProject(), name); other != nil {
 		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
 	}
 	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Kind: record.KindContainer,
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, Project: g.GetMeta().GetProject()}, Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), App: g.GetMeta().GetName(), Number: place.Number, ServerId: place.ServerID, Run: g.GetRun(), Attempts: min(g.GetRun(), 1)},
 		Run:        &argonv1.MachineRun{Desired: g.GetDesired()},
 		Assignment: &argonv1.Assignment{},
@@ -103,7 +103,7 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 // volumes are, so the local volumes of different instances are spread across servers.
 func (p *Planner) volumeFor(g *argonv1.App, want *argonv1.AppVolume, place apps.Slot) (*argonv1.Volume, error) {
 	v := apps.NewVolume(p.st, want, place.Number)
-	v.Meta.Id, v.Meta.Created = catalog.NewID(), timestamppb.New(p.now)
+	v.Meta.Id, v.Meta.Project, v.Meta.Created = catalog.NewID(), g.GetMeta().GetProject(), timestamppb.New(p.now)
 	if g.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
 		if record.External(v) {
 			v.Store, v.StoreName = driver.Engine(driver.MirrorName)
@@ -181,7 +181,7 @@ func (p *Planner) removeInstance(m *argonv1.Machine) {
 // removeApp deletes an app's record. Its volumes remain, except for one with NFS recovery records only.
 func (p *Planner) removeApp(g *argonv1.App) {
 	var put []proto.Message
-	if v := catalog.Named(&p.st.Volumes, shares.RecoveryVolumeName(g.GetMeta().GetName())); v != nil && g.GetSubvolume() != nil {
+	if v := catalog.NamedIn(&p.st.Volumes, g.GetMeta().GetProject(), shares.RecoveryVolumeName(g.GetMeta().GetName())); v != nil && g.GetSubvolume() != nil {
 		v = proto.CloneOf(v)
 		v.Removing, put = true, append(put, v)
 	}

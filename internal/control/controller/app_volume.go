@@ -26,7 +26,7 @@ func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, 
 	place := apps.Slot{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
 	for _, want := range g.GetSpec().GetVolumes() {
 		name := apps.VolumeName(want, place.Number)
-		if old := catalog.Named(&p.st.Volumes, name); old != nil {
+		if old := catalog.NamedIn(&p.st.Volumes, g.GetMeta().GetProject(), name); old != nil {
 			if !uses(m, old) {
 				a.Put = append(a.Put, proto.CloneOf(old))
 			}
@@ -63,7 +63,7 @@ func (p *Planner) discardVolumes(a Action) {
 // none yet. All of them must be on one server, or the instance could not run anywhere.
 func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 	for _, v := range g.GetSpec().GetVolumes() {
-		if home := driver.Home(catalog.Named(&p.st.Volumes, apps.VolumeName(v, number))); home != "" {
+		if home := driver.Home(catalog.NamedIn(&p.st.Volumes, g.GetMeta().GetProject(), apps.VolumeName(v, number))); home != "" {
 			return home
 		}
 	}
@@ -99,7 +99,7 @@ func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events 
 func (p *Planner) growVolumes(g *argonv1.App, m *argonv1.Machine) {
 	for _, want := range g.GetSpec().GetVolumes() {
 		size := want.GetSizeBytes()
-		v := catalog.Named(&p.st.Volumes, apps.VolumeName(want, m.GetInstanceOf().GetNumber()))
+		v := catalog.NamedIn(&p.st.Volumes, g.GetMeta().GetProject(), apps.VolumeName(want, m.GetInstanceOf().GetNumber()))
 		if v == nil || !uses(m, v) || v.GetRemoving() || max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) >= size {
 			continue
 		}

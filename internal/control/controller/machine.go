@@ -201,7 +201,7 @@ func (p *Planner) endMigration(m *argonv1.Machine, why string) {
 // created, or returns "" if there is none. A share gets its file server last.
 func (p *Planner) waitsForShare(m *argonv1.Machine) string {
 	for _, use := range m.GetSpec().GetShares() {
-		if use.GetPath() != "" && catalog.Named(&p.st.Machines, use.GetName()) == nil {
+		if use.GetPath() != "" && catalog.NamedIn(&p.st.Machines, m.GetMeta().GetProject(), use.GetName()) == nil {
 			return fmt.Sprintf("share %s is still being created", use.GetName())
 		}
 	}

@@ -45,7 +45,7 @@ func (p *Planner) preemptFor(m *argonv1.Machine) (waits string) {
 		})
 		for _, o := range others {
 			p.preempt(o, m)
-			names = append(names, o.GetMeta().GetName())
+			names = append(names, nameFor(m, o))
 		}
 	}
 	if len(names) == 0 {
@@ -58,7 +58,7 @@ func (p *Planner) preempt(o, to *argonv1.Machine) {
 	next := proto.CloneOf(o)
 	workload.RequestRestart(next.Assignment, p.now)
 	next.Assignment.Move.PreemptedBy = to.GetMeta().GetId()
-	message := fmt.Sprintf("is preempted by higher-priority %s", to.GetMeta().GetName())
+	message := fmt.Sprintf("is preempted by higher-priority %s", nameFor(o, to))
 	p.putMachine(o, next, message, record.MachineEvent(o, argonv1.Severity_SEVERITY_WARNING, "machine-preempted", message))
 }
 
@@ -67,8 +67,16 @@ func (p *Planner) preempt(o, to *argonv1.Machine) {
 func (p *Planner) unassignPreempted(m *argonv1.Machine) {
 	p.wait()
 	next := proto.CloneOf(m)
-	to := p.st.Machines.Get(m.GetAssignment().GetMove().GetPreemptedBy()).GetMeta().GetName()
+	to := nameFor(m, p.st.Machines.Get(m.GetAssignment().GetMove().GetPreemptedBy()))
 	workload.Unassign(next.Assignment)
 	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, fmt.Sprintf("preempted by %s", cmp.Or(to, "another machine")))
 	p.putMachine(m, next, "was preempted and released its server")
+}
+
+// nameFor returns the name of another workload for use in the status or the events of m.
+func nameFor(m, other *argonv1.Machine) string {
+	if other != nil && other.GetMeta().GetProject() != m.GetMeta().GetProject() {
+		return "work in another project"
+	}
+	return other.GetMeta().GetName()
 }

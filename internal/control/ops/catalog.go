@@ -3,9 +3,11 @@ package ops
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (
@@ -15,6 +17,7 @@ const (
 	// maxUpdateAttempts bounds how often Update tries a transaction that conflicts with concurrent
 	// changes.
 	maxUpdateAttempts = 20
+	conflictBackoff   = 20 * time.Millisecond
 )
 
 // CurrentState returns a catalog state that is at least as recent as the start of the call. It
@@ -53,13 +56,26 @@ func QuorumError(ctx context.Context, err error) error {
 // in the transaction are detected. The function must therefore also add any record that it depends
 // on but does not change.
 func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) error {
-	for range maxUpdateAttempts {
+	for attempt := range maxUpdateAttempts {
+		// Spread out callers that contend for one record, such as a project with a quota.
+		if attempt > 1 {
+			if err := backoff.Sleep(ctx, rand.N(time.Duration(attempt)*conflictBackoff)); err != nil {
+				return err
+			}
+		}
 		st, err := p.CurrentState(ctx)
 		if err != nil {
 			return err
 		}
+		admin := IsClusterAdmin(ctx, st)
 		txn := p.Store.Txn()
+		if !admin {
+			txn.OnCreate(restrict)
+		}
 		if err := plan(st, txn); err != nil {
+			return err
+		}
+		if err := admit(st, txn, admin); err != nil {
 			return err
 		}
 		txn.LimitGrowth(st)

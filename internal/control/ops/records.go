@@ -34,9 +34,9 @@ func IsKnownEnum(e protoreflect.Enum) bool {
 // namedRecord is a record of any kind that has a name.
 type namedRecord interface{ GetMeta() *argonv1.Meta }
 
-// SortedRecords returns the records of a kind in the selected project, sorted by name.
+// SortedRecords returns the records of a kind in all projects, sorted by name.
 func SortedRecords[R namedRecord](records *catalog.Records[R]) []R {
-	return slices.Collect(records.InProject())
+	return SortByName(records.Values())
 }
 
 // SortByName returns the records sorted by name.

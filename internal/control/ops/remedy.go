@@ -63,6 +63,8 @@ const (
 	ActionSetCPULevel          = argonv1.RemedyAction_REMEDY_ACTION_SET_CPU_LEVEL
 	ActionRebalance            = argonv1.RemedyAction_REMEDY_ACTION_REBALANCE
 	ActionAskVoter             = argonv1.RemedyAction_REMEDY_ACTION_ASK_VOTER
+	ActionLogIn                = argonv1.RemedyAction_REMEDY_ACTION_LOG_IN
+	ActionAllowHostAccess      = argonv1.RemedyAction_REMEDY_ACTION_ALLOW_HOST_ACCESS
 	ActionConfirmOff           = argonv1.RemedyAction_REMEDY_ACTION_CONFIRM_OFF
 	ActionPublishPort          = argonv1.RemedyAction_REMEDY_ACTION_PUBLISH_PORT
 )

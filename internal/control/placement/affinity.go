@@ -2,6 +2,7 @@ package placement
 
 import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // affinityGroup is a set of workloads that must either be spread out, across zones first and then
@@ -28,7 +29,7 @@ func prefixed(with, word string) string {
 
 // keysOf returns the keys of the groups that a machine belongs to.
 func keysOf(m *argonv1.Machine) [3]string {
-	return [3]string{m.GetInstanceOf().GetAppId(), antiAffinityKey(m.GetSpec().GetAntiAffinity()), affinityKey(m.GetSpec().GetAffinity())}
+	return [3]string{m.GetInstanceOf().GetAppId(), antiAffinityKey(record.AntiAffinityGroup(m)), affinityKey(record.AffinityGroup(m))}
 }
 
 // groupFor returns the current group for a key, or nil if the key is empty.

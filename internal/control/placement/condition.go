@@ -69,6 +69,18 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.KVM {
 		must = append(must, condition{func(c *candidate) bool { return c.kvm && d.native(c) }, ErrNoKVM})
 	}
+	if d.NoEmulation {
+		must = append(must, condition{
+			func(c *candidate) bool { return !d.Emulated && (c.kvm && d.native(c) || d.usesXen(c)) },
+			errors.New("no available server can run the machine without emulation, which a cluster admin has not allowed for its project"),
+		})
+	}
+	if d.NoXen {
+		must = append(must, condition{
+			func(c *candidate) bool { return !d.usesXen(c) },
+			errors.New("only Xen servers are available, and a cluster admin has not allowed direct kernel boot on Xen for the project"),
+		})
+	}
 	if d.TPM {
 		add(errors.New("no available server can provide a TPM: install swtpm"), func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapTPM) })
 	}

@@ -19,6 +19,9 @@ type Demand struct {
 	Need
 	// KVM is true if the workload cannot be emulated. TPM is true if it has a TPM.
 	KVM, TPM bool
+	// NoEmulation and NoXen are set if the machine's project lacks the host access to be emulated,
+	// or to boot its kernel on Xen. Emulated is set if the machine is emulated on any server.
+	NoEmulation, NoXen, Emulated bool
 	// HostArchitectures restricts placement to servers with one of these architectures, unless it is
 	// empty.
 	HostArchitectures []argonv1.Architecture

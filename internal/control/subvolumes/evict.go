@@ -86,7 +86,7 @@ func clientsOf(st *catalog.State, store string, lost map[string]time.Time) clien
 		id := g.GetMeta().GetId()
 		c.users[cephfs.User(id, false)], c.users[cephfs.User(id, true)] = true, true
 		st.InstancesOf(id)(add)
-		st.MachinesSharing(g.GetMeta().GetName())(add)
+		st.InProjectOf(g).MachinesSharing(g.GetMeta().GetName())(add)
 	}
 	return c
 }

@@ -132,6 +132,7 @@ func Publications(st *catalog.State) []network.Publication {
 				Port:      uint16(p.GetClusterPort()),
 				Target:    network.Target{MachineID: m.GetMeta().GetId(), GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()},
 				Machine:   m.GetMeta().GetName(),
+				Project:   m.GetMeta().GetProject(),
 				ServerID:  m.GetAssignment().GetServerId(),
 				Placement: m.GetAssignment().GetEpoch(),
 				Unhealthy: record.IsContainer(m) && !record.Healthy(m),
@@ -168,7 +169,7 @@ func (c *Closed) Busy(p network.Publication, err error) {
 	c.update(p, err)
 	server := c.server()
 	e := &argonv1.Event{
-		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectId: p.Target.MachineID, SubjectName: p.Machine,
+		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectId: p.Target.MachineID, SubjectName: p.Machine, Project: p.Project,
 		Reason: "port-busy", Message: fmt.Sprintf("cannot open port %s on server %s: %v; retrying", record.FormatPort(uint32(p.Port), p.Target.UDP), server, err),
 	}
 	if err == nil {

@@ -2,7 +2,10 @@ package accessops
 
 import (
 	"cmp"
+	"maps"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -35,6 +38,44 @@ func projectView(st *catalog.State, rights authz.Rights, p *argonv1.Project) *ar
 	v := &argonv1.ProjectView{Project: p, Used: tenancy.UsageOf(st.In(keyOf(p))).Proto(), Role: rights.In(keyOf(p))}
 	for _, id := range p.GetSpec().GetNetworkIds() {
 		v.Networks = append(v.Networks, cmp.Or(st.Networks.Get(id).GetMeta().GetName(), id))
+	}
+	return v
+}
+
+// ProjectRoles returns the caller's effective role in every project in which the caller has one.
+func ProjectRoles(st *catalog.State, rights authz.Rights) (roles []*argonv1.RoleBinding) {
+	for _, p := range readableProjects(st, rights) {
+		roles = append(roles, &argonv1.RoleBinding{Role: rights.In(keyOf(p)), Project: p.GetMeta().GetName()})
+	}
+	return roles
+}
+
+// UserView returns a user without the password hash, or nil if u is nil.
+func UserView(st *catalog.State, u *argonv1.User) *argonv1.UserView {
+	if u == nil {
+		return nil
+	}
+	v := &argonv1.UserView{User: proto.CloneOf(u), HasPassword: u.GetPasswordHash() != ""}
+	v.User.PasswordHash, v.User.TotpStep = "", 0
+	for _, g := range authz.GroupsOf(st, u) {
+		v.Groups = append(v.Groups, g.GetMeta().GetName())
+	}
+	rights := authz.Of(st, u)
+	if rights.Cluster != authz.None {
+		v.Roles = append(v.Roles, &argonv1.RoleBinding{Role: rights.Cluster, Cluster: true})
+	}
+	for _, key := range slices.Sorted(maps.Keys(rights.Projects)) {
+		v.Roles = append(v.Roles, &argonv1.RoleBinding{Role: rights.Projects[key], Project: record.ProjectName(key)})
+	}
+	return v
+}
+
+func groupView(st *catalog.State, g *argonv1.Group) *argonv1.GroupView {
+	v := &argonv1.GroupView{Group: g}
+	for u := range catalog.NamedFrom(&st.Users, "") {
+		if authz.IsMember(st, u, g) {
+			v.Members = append(v.Members, u.GetMeta().GetName())
+		}
 	}
 	return v
 }

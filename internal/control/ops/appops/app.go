@@ -55,7 +55,7 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 		return ops.AlreadyExists("machine", name)
 	}
 	g := &argonv1.App{
-		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()},
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Project: st.Project(), Name: name, DeletionProtection: req.GetDeletionProtection()},
 		Spec: proto.CloneOf(req.GetSpec()), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1, Subvolume: subvolume,
 	}
 	if s := g.GetSpec(); s.GetJob() != nil {

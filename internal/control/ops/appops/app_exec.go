@@ -10,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
 
 type execStream = ops.Stream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse]
@@ -28,6 +29,9 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	m, err := runningInstance(ctx, s.Parts, start.GetName(), start.GetInstance())
 	if err != nil {
 		return err
+	}
+	if tenancy.IsBuiltIn(m.GetSpec()) && !ops.IsClusterAdmin(ctx, s.Parts.CachedState(ctx)) {
+		return ops.Errorf(ops.ReasonNotAllowed, "%s is part of Argon and has access to its server: only a cluster admin may run commands in it", start.GetName())
 	}
 	if at := m.GetAssignment().GetServerId(); at != s.Parts.ServerID {
 		if ops.IsForwarded(ctx) {

@@ -66,7 +66,7 @@ func followInstances(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogR
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		st := p.View.State()
+		st := p.CachedState(ctx)
 		instances, _ = findInstances(st, req.GetName(), req.GetInstance()) // there may be none at the moment
 		if _, ok := ops.ByName(&st.Apps, req.GetName()); !ok && len(instances) == 0 {
 			return nil

@@ -80,7 +80,7 @@ func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Mac
 	if g, ok := ops.ByName(&st.Apps, app); ok {
 		copies = slices.Collect(st.InstancesOf(g.GetMeta().GetId()))
 	} else {
-		for m := range st.Machines.Values() {
+		for m := range st.Machines.InProject() {
 			if m.GetInstanceOf().GetApp() == app { // this server's view may lack the app and hold only its local instances
 				copies = append(copies, m)
 			}

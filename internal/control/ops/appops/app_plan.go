@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/image"
@@ -72,10 +73,7 @@ func resolveAppImage(st *catalog.State, g *argonv1.App) error {
 	if c.GetImageId() == "" {
 		return ops.Invalidf("%s: an image is required", is)
 	}
-	i, ok := ops.ByName(&st.Images, c.GetImageId())
-	if !ok {
-		i = st.Images.Get(c.GetImageId())
-	}
+	i, _ := ops.ByNameOrID(st, &st.Images, c.GetImageId())
 	switch {
 	case i == nil:
 		return ops.NotFound("image", c.GetImageId())
@@ -168,7 +166,7 @@ func resolveAppNetworks(st *catalog.State, g *argonv1.App) error {
 	}
 	for i, n := range c.GetNetworks() {
 		n.NetworkId = networkops.NetworkID(st, n.GetNetworkId())
-		in := st.Networks.Get(n.GetNetworkId())
+		in := tenancy.Network(st, n.GetNetworkId())
 		switch {
 		case n.GetNetworkId() == "":
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: instances require a network", is).
@@ -242,7 +240,7 @@ func checkAppFits(st *catalog.State, g *argonv1.App) error {
 	}
 	next := st.Clone()
 	next.Apps.Put(g.GetMeta().GetId(), g)
-	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new"}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
+	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new", Project: st.Project()}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
 	if slices.ContainsFunc(slices.Collect(st.InstancesOf(g.GetMeta().GetId())), record.Healthy) {
 		return nil // a healthy instance is already placed
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/accessops"
 )
 
 // This file manages the client certificates of remote administrators.
@@ -115,4 +116,32 @@ func caWarnings(st *catalog.State, now time.Time) []*argonv1.Hint {
 		warning = record.Hint(fmt.Sprintf("%s; and %d more", warning.GetText(), more), ops.RemedyWith(ops.ActionShow, "cluster", "", "settings"))
 	}
 	return []*argonv1.Hint{warning}
+}
+
+// maxRenewals limits the unexpired certificates that a client can accumulate by renewing.
+const maxRenewals = 50
+
+// certificateOwner returns the user to whom a new certificate belongs, or nil for a metrics-only
+// certificate. A caller who is not a cluster admin may only renew the certificate of the call.
+func (s Cluster) certificateOwner(ctx context.Context, st *catalog.State, req *argonv1.IssueClientCertificateRequest, ttl time.Duration) (*argonv1.User, error) {
+	switch {
+	case !ops.IsClusterAdmin(ctx, st) && !isRenewal(st, st.Clients.Get(ops.CallerFrom(ctx).Serial), req, ttl):
+		return nil, ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may create a client certificate")
+	case req.GetMetricsOnly() && req.GetUser() != "":
+		return nil, ops.Invalidf("a metrics-only certificate does not belong to a user")
+	case req.GetMetricsOnly():
+		return nil, nil
+	}
+	return accessops.Account(ctx, s.Parts, req.GetUser())
+}
+
+func isRenewal(st *catalog.State, old *argonv1.ClientCertificate, req *argonv1.IssueClientCertificateRequest, ttl time.Duration) bool {
+	issued := 0
+	for c := range st.Clients.Values() {
+		if c.GetClient() == req.GetName() && c.GetRevoked() == nil {
+			issued++
+		}
+	}
+	life := old.GetExpires().AsTime().Sub(old.GetCreated().AsTime())
+	return old.GetClient() == req.GetName() && !req.GetMetricsOnly() && ttl <= life+time.Second && issued < maxRenewals
 }

@@ -365,7 +365,11 @@ func (s Cluster) IssueClientCertificate(ctx context.Context, req *argonv1.IssueC
 		return nil, err
 	}
 	by := ops.CallerName(st, s.Parts.EntryServer(ctx), ops.CallerFrom(ctx))
-	pem, err := s.Parts.Members.IssueClient(ctx, req, ttl, by)
+	owner, err := s.certificateOwner(ctx, st, req, ttl)
+	if err != nil {
+		return nil, err
+	}
+	pem, err := s.Parts.Members.IssueClient(ctx, req, owner, ttl, by)
 	if err != nil {
 		return nil, fmt.Errorf("issue certificate for client %s: %w", req.GetName(), err)
 	}

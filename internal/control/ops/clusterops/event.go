@@ -6,6 +6,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authz"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -25,7 +26,7 @@ func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) 
 	if limit == 0 {
 		limit = defaultEventLimit
 	}
-	of, err := eventFilter(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
+	of, err := eventFilter(ctx, s.Parts, req.GetKind(), req.GetName(), req.GetServer())
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +53,7 @@ func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest
 	if _, err := s.Parts.CurrentState(ctx); err != nil {
 		return err
 	}
-	of, err := eventFilter(s.Parts, req.GetKind(), req.GetName(), req.GetServer())
+	of, err := eventFilter(ctx, s.Parts, req.GetKind(), req.GetName(), req.GetServer())
 	if err != nil {
 		return err
 	}
@@ -87,8 +88,15 @@ func eventStore(p *ops.Parts, of catalog.EventFilter) *catalog.Events {
 	return p.Store.Events
 }
 
-func eventFilter(p *ops.Parts, kind, name, server string) (catalog.EventFilter, error) {
-	of := catalog.EventFilter{Kind: kind, Name: name}
+func eventFilter(ctx context.Context, p *ops.Parts, kind, name, server string) (catalog.EventFilter, error) {
+	rights := ops.RightsOf(ctx, p.View.State())
+	project, named := ops.RequestedProject(ctx)
+	of := catalog.EventFilter{Kind: kind, Name: name, Visible: func(e *argonv1.Event) bool {
+		return rights.ReadsEvent(p.View.State(), e) && (!named || authz.IsProjectEvent(e) && e.GetProject() == project)
+	}}
+	if kind == record.AuditKind && rights.Highest() < authz.Admin {
+		return of, ops.Errorf(ops.ReasonNotAllowed, "reading the audit log requires the admin role")
+	}
 	if server != "" {
 		s, ok := ops.ByName(&p.View.State().Servers, server)
 		if !ok {

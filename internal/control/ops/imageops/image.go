@@ -50,6 +50,9 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	if _, ok := ops.ByName(&st.Images, header.GetName()); ok {
 		return ops.AlreadyExists("image", header.GetName())
 	}
+	if err := ops.CheckStorageQuota(st, max(header.GetSizeBytes(), 1)); err != nil {
+		return err
+	}
 	req := image.Request{
 		URL: header.GetUrl(), Format: image.Format(header.GetFormat()),
 		SHA256: header.GetSha256(), Size: int64(header.GetSizeBytes()), Name: header.GetName(),
@@ -150,7 +153,7 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 			return ops.AlreadyExists("image", header.GetName())
 		}
 		txn.Create(&argonv1.Image{
-			Meta:          &argonv1.Meta{Id: id, Name: header.GetName()},
+			Meta:          &argonv1.Meta{Id: id, Project: st.Project(), Name: header.GetName()},
 			SizeBytes:     uint64(staged.Size),
 			Sha256:        staged.SHA256,
 			SourceFormat:  string(staged.Format),
@@ -268,12 +271,12 @@ func bootImageUser(st *catalog.State, i *argonv1.Image) string {
 	if !image.Format(i.GetSourceFormat()).IsBootFile() {
 		return ""
 	}
-	for m := range st.Machines.Values() {
+	for m := range st.Machines.InProject() {
 		if slices.Contains(record.BootImages(m), i.GetMeta().GetName()) {
 			return "machine " + m.GetMeta().GetName()
 		}
 	}
-	for c := range st.Checkpoints.Values() {
+	for c := range st.Checkpoints.InProject() {
 		if slices.Contains(record.BootImages(c.GetMachine()), i.GetMeta().GetName()) {
 			return "checkpoint " + c.GetMeta().GetName()
 		}
@@ -284,7 +287,7 @@ func bootImageUser(st *catalog.State, i *argonv1.Image) string {
 // appNeedingRollbackImage returns an app that might still need the given image, or nil if there is
 // none. Such an app is being updated, and would roll back to that image if the update fails.
 func appNeedingRollbackImage(st *catalog.State, imageID string) *argonv1.App {
-	for g := range st.Apps.Values() {
+	for g := range st.Apps.InProject() {
 		if g.GetUpdating() && slices.ContainsFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool {
 			return r.GetFailure() == "" && r.GetSpec().GetTemplate().GetContainer().GetImageId() == imageID
 		}) {

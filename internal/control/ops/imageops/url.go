@@ -18,7 +18,7 @@ func (s Images) EnsureURL(ctx context.Context, url string, progress func(*argonv
 		return "", false, err
 	}
 	name, source := fetch.ImageName(url), fetch.Redact(url)
-	for _, i := range ops.SortedRecords(&st.Images) {
+	for i := range st.Images.InProject() {
 		if fetch.Redact(i.GetSource()) == source && strings.Contains(url, "://") {
 			return i.GetMeta().GetName(), false, nil
 		}

@@ -90,6 +90,9 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 			same := func(other *argonv1.PublishedPort) bool {
 				return other.GetClusterPort() == p.GetClusterPort() && other.GetUdp() == p.GetUdp()
 			}
+			if !st.Owns(m) && slices.ContainsFunc(m.GetSpec().GetPorts(), same) {
+				return ops.Errorf(ops.ReasonInUse, "%s: port %s is already published by another project: choose another port", is, word)
+			}
 			if cmp.Or(m.GetInstanceOf().GetApp(), m.GetMeta().GetName()) != machine && slices.ContainsFunc(m.GetSpec().GetPorts(), same) { // CheckPorts validates the machine's own ports.
 				return ops.Errorf(ops.ReasonInUse, "%s: port %s is already published by %s: choose another port", is, word, volumeops.DescribeOwner(m))
 			}

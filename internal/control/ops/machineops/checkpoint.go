@@ -350,7 +350,7 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		return nil, err
 	}
 	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Kind: record.KindVM,
+		Meta: st.NewMeta(name), Kind: record.KindVM,
 		Spec: &argonv1.MachineSpec{Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(), Limits: source.GetSpec().GetLimits()},
 		Run: &argonv1.MachineRun{
 			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING,

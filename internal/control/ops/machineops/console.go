@@ -55,7 +55,7 @@ func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machi
 	}
 	m, ok := ops.ByName(&st.Machines, name)
 	if !ok && st.ScopeServerID != "" { // The view is partial, and the machine may run on another server.
-		m, err = p.Store.Machines.ByName(ctx, name)
+		m, err = p.Store.Machines.ByNameIn(ctx, st.Project(), name)
 		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
 			return nil, false, ops.QuorumError(ctx, err)
 		}

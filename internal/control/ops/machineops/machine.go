@@ -86,7 +86,7 @@ func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1
 		return nil, nil, err
 	}
 	m = &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, DeletionProtection: req.GetDeletionProtection()}, Kind: record.KindVM,
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Project: st.Project(), Name: name, DeletionProtection: req.GetDeletionProtection()}, Kind: record.KindVM,
 		Spec:       proto.CloneOf(req.GetSpec()),
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},

@@ -115,7 +115,7 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 			return given, ops.Invalidf("too many disks: %d (limit %d)", disks, ops.MaxDisks)
 		}
 		applyHints(req, imageops.MachineHints(g.Hints))
-		inheritNICs(p.View.State(), req.GetSpec(), g)
+		inheritNICs(p.CachedState(ctx), req.GetSpec(), g)
 		req.Spec.Model = hardware.Merge(g.Model, req.GetSpec().GetModel())
 	}
 	if model := req.GetSpec().GetModel(); disks > hardware.MaxDisks(model) {

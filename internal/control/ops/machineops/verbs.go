@@ -41,7 +41,7 @@ func (s Machines) ResetMachine(ctx context.Context, req *argonv1.ResetMachineReq
 		return nil, s.Parts.GuestError(m, "reset", err)
 	}
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", m.GetMeta().GetId(), m.GetMeta().GetName(), "machine-reset", "reset by a user")
-	return &argonv1.ResetMachineResponse{Machine: apiview.Machine(s.Parts.View.State(), m)}, nil
+	return &argonv1.ResetMachineResponse{Machine: apiview.Machine(s.Parts.CachedState(ctx), m)}, nil
 }
 
 // RestartMachine restarts a machine. It returns once the request is recorded.
@@ -137,7 +137,7 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 		return nil, ops.AlreadyExists("machine", name)
 	}
 	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Kind: record.KindVM,
+		Meta: st.NewMeta(name), Kind: record.KindVM,
 		Spec:       proto.CloneOf(source.GetSpec()),
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},

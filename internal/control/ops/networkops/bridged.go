@@ -38,7 +38,7 @@ func planBridged(st *catalog.State, name string, lan *argonv1.Bridged) (*argonv1
 	}
 	for n := range st.Networks.Values() {
 		if other := n.GetSpec().GetBridged(); other.GetBridge() == bridge && other.GetVlan() == lan.GetVlan() {
-			return nil, ops.Errorf(ops.ReasonInUse, "%s: network %s already uses this bridge and VLAN", is, n.GetMeta().GetName())
+			return nil, ops.Errorf(ops.ReasonInUse, "%s: network %s already uses this bridge and VLAN", is, record.QualifiedName(n))
 		}
 	}
 	if err := checkUplink(st, is, lan); err != nil {
@@ -168,7 +168,7 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
 	}
 	for m := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
-		return ops.Errorf(ops.ReasonInUse, "%s: %s %s has %s already: choose another address", is, record.Noun(m), m.GetMeta().GetName(), a)
+		return ops.Errorf(ops.ReasonInUse, "%s: %s has %s already: choose another address", is, ops.Describe(st, record.Noun(m), m), a)
 	}
 	lan := n.GetSpec().GetBridged()
 	if a.String() == lan.GetGateway() {
@@ -217,7 +217,7 @@ func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip
 	}
 	for other := range st.FloatingIPs.Values() {
 		if other.GetSpec().GetNetworkId() == n.GetMeta().GetId() && slices.Contains(other.GetSpec().GetIps(), a.String()) {
-			return fmt.Errorf("%s has the address %s already", ops.Resource{Kind: "floating-ip", Name: other.GetMeta().GetName()}, a)
+			return fmt.Errorf("%s has the address %s already", ops.Describe(st, "floating-ip", other), a)
 		}
 	}
 	if a.String() == lan.GetGateway() {

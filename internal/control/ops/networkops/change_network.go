@@ -1,6 +1,7 @@
 package networkops
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
@@ -78,7 +79,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		}
 	}
 	if to := req.GetNewName(); to != "" && to != is.Name {
-		if err := checkNewName(st, to); err != nil {
+		if err := cmp.Or(checkNewName(st, to), checkNotShared(st, old)); err != nil {
 			return nil, err
 		}
 		n.Meta.Name = to

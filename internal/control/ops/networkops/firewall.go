@@ -92,7 +92,7 @@ func (s Firewall) ListFirewallRules(ctx context.Context, req *argonv1.ListFirewa
 			return nil, ops.NotFound("network", name)
 		}
 	}
-	list, next, err := ops.Page(req, ops.FromSlice(slices.Collect(st.Firewall.Values()), func(r *argonv1.FirewallRule) string {
+	list, next, err := ops.Page(req, ops.FromSlice(slices.Collect(st.Firewall.InProject()), func(r *argonv1.FirewallRule) string {
 		return fmt.Sprintf("%s/%010d/%s", networkOf(st, r), r.GetSpec().GetPriority(), r.GetMeta().GetName())
 	}), func(r *argonv1.FirewallRule) bool {
 		return strings.HasPrefix(r.GetMeta().GetName(), req.GetNamePrefix()) && (req.GetNetwork() == "" || networkOf(st, r) == req.GetNetwork())
@@ -153,7 +153,7 @@ func RuleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 	machines, others := record.Sides(r.GetSpec())
 	in := ops.SortByName(st.MachinesIn(r.GetSpec().GetNetworkId()))
 	for _, m := range in {
-		if record.MatchesPeers(machines, m) {
+		if st.Owns(m) && record.MatchesPeers(machines, m) {
 			v.Machines = append(v.Machines, m.GetMeta().GetName())
 		}
 	}
@@ -206,7 +206,7 @@ func unreachableSubnetsReason(st *catalog.State, r *argonv1.FirewallRule, outsid
 // overlayContaining returns the overlay network that contains the whole prefix, or nil if there is
 // none.
 func overlayContaining(st *catalog.State, p netip.Prefix) *argonv1.Network {
-	for n := range st.Networks.Values() {
+	for n := range st.Networks.InProject() {
 		around := func(subnet netip.Prefix) bool { return subnet.Bits() <= p.Bits() && subnet.Contains(p.Addr()) }
 		if n.GetSpec().GetOverlay() != nil && slices.ContainsFunc(record.Subnets(n), around) {
 			return n

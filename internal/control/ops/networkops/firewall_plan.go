@@ -33,12 +33,9 @@ func planRule(st *catalog.State, req *argonv1.CreateFirewallRuleRequest) (*argon
 	if spec.GetNetworkId() == "" {
 		return nil, ops.Invalidf("%s: a network is required", is)
 	}
-	n := st.Networks.Get(spec.GetNetworkId())
-	if n == nil {
-		var ok bool
-		if n, ok = ops.ByName(&st.Networks, spec.GetNetworkId()); !ok {
-			return nil, ops.NotFound("network", spec.GetNetworkId())
-		}
+	n, ok := ops.ByNameOrID(st, &st.Networks, spec.GetNetworkId())
+	if !ok {
+		return nil, ops.NotFound("network", spec.GetNetworkId())
 	}
 	spec.NetworkId = n.GetMeta().GetId()
 	if spec.GetPriority() == 0 {
@@ -47,7 +44,7 @@ func planRule(st *catalog.State, req *argonv1.CreateFirewallRuleRequest) (*argon
 		}
 		spec.Priority = (spec.GetPriority()/priorityStep + 1) * priorityStep
 	}
-	r := &argonv1.FirewallRule{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: req.GetName()}, Spec: spec}
+	r := &argonv1.FirewallRule{Meta: st.NewMeta(req.GetName()), Spec: spec}
 	return r, checkRule(st, r, nil)
 }
 
@@ -132,12 +129,9 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 func checkFirewallPeer(st *catalog.State, is ops.Resource, n *argonv1.Network, p *argonv1.FirewallPeer) error {
 	switch kind := p.GetKind().(type) {
 	case *argonv1.FirewallPeer_MachineId:
-		m := st.Machines.Get(kind.MachineId)
-		if m == nil {
-			var ok bool
-			if m, ok = ops.ByName(&st.Machines, kind.MachineId); !ok {
-				return unknownPeer(st, is, kind.MachineId)
-			}
+		m, ok := ops.ByNameOrID(st, &st.Machines, kind.MachineId)
+		if !ok {
+			return unknownPeer(st, is, kind.MachineId)
 		}
 		if !slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool { return i.GetNetworkId() == n.GetMeta().GetId() }) {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: %s %s is not in network %s", is, record.Noun(m), m.GetMeta().GetName(), n.GetMeta().GetName())

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
@@ -78,12 +79,9 @@ func planFloatingIP(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*a
 	case ok:
 		return nil, nil, ops.AlreadyExists("floating-ip", name)
 	}
-	n := st.Networks.Get(req.GetSpec().GetNetworkId())
+	n := tenancy.Network(st, req.GetSpec().GetNetworkId())
 	if n == nil {
-		var ok bool
-		if n, ok = ops.ByName(&st.Networks, req.GetSpec().GetNetworkId()); !ok {
-			return nil, nil, ops.NotFound("network", req.GetSpec().GetNetworkId())
-		}
+		return nil, nil, ops.NotFound("network", req.GetSpec().GetNetworkId())
 	}
 	if n.GetSpec().GetBridged().GetVlan() != 0 {
 		return nil, nil, ops.Invalidf("%s: network %s is a VLAN, in which the servers have no addresses: use another network", is, n.GetMeta().GetName())
@@ -95,7 +93,7 @@ func planFloatingIP(st *catalog.State, req *argonv1.CreateFloatingIPRequest) (*a
 	if err != nil {
 		return nil, nil, err
 	}
-	a := &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Spec: &argonv1.FloatingIPSpec{NetworkId: n.GetMeta().GetId(), Ips: ips}}
+	a := &argonv1.FloatingIP{Meta: st.NewMeta(name), Spec: &argonv1.FloatingIPSpec{NetworkId: n.GetMeta().GetId(), Ips: ips}}
 	m, err := planTarget(st, a, req.GetSpec().GetTo())
 	return a, m, err
 }
@@ -136,12 +134,9 @@ func freeIP(st *catalog.State, n *argonv1.Network, is ops.Resource, asked string
 func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.FloatingIPTarget) (*argonv1.Machine, error) {
 	is := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
 	to := proto.CloneOf(asked)
-	m := st.Machines.Get(to.GetMachineId())
-	if m == nil {
-		var ok bool
-		if m, ok = ops.ByName(&st.Machines, to.GetMachineId()); !ok {
-			return nil, ops.NotFound("machine", to.GetMachineId())
-		}
+	m, ok := ops.ByNameOrID(st, &st.Machines, to.GetMachineId())
+	if !ok {
+		return nil, ops.NotFound("machine", to.GetMachineId())
 	}
 	name := m.GetMeta().GetName()
 	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -68,8 +69,8 @@ func CheckNetworks(name string, list []*argonv1.NetworkInterface) error {
 func CheckMACsFree(st *catalog.State, machine string, list []*argonv1.NetworkInterface) error {
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {
-			if user.GetMeta().GetName() != machine {
-				return ops.Errorf(ops.ReasonInUse, "%s: machine %s has MAC address %s: choose another address", ops.Resource{Kind: "machine", Name: machine}, user.GetMeta().GetName(), n.GetMac())
+			if !st.Owns(user) || user.GetMeta().GetName() != machine {
+				return ops.Errorf(ops.ReasonInUse, "%s: %s has MAC address %s: choose another address", ops.Resource{Kind: "machine", Name: machine}, ops.Describe(st, "machine", user), n.GetMac())
 			}
 		}
 	}
@@ -81,7 +82,7 @@ func CheckMACsFree(st *catalog.State, machine string, list []*argonv1.NetworkInt
 func ClearDuplicateMACs(st *catalog.State, list []*argonv1.NetworkInterface) (warnings []string) {
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {
-			warnings = append(warnings, fmt.Sprintf("machine %s has MAC address %s: the NIC gets a new one", user.GetMeta().GetName(), n.GetMac()))
+			warnings = append(warnings, fmt.Sprintf("%s has MAC address %s: the NIC gets a new one", ops.Describe(st, "machine", user), n.GetMac()))
 			n.Mac = ""
 			break
 		}
@@ -97,7 +98,7 @@ func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 		if i.NetworkId = NetworkID(st, i.GetNetworkId()); i.GetNetworkId() == "" {
 			continue
 		}
-		n := st.Networks.Get(i.GetNetworkId())
+		n := tenancy.Network(st, i.GetNetworkId())
 		if n == nil {
 			return ops.NotFound("network", i.GetNetworkId())
 		}
@@ -121,7 +122,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 	owner := func(a netip.Addr) string {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
 			if other.GetMeta().GetId() != m.GetMeta().GetId() {
-				return other.GetMeta().GetName()
+				return ops.Describe(st, "machine", other)
 			}
 		}
 		return ""
@@ -149,7 +150,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 				return nil, ops.Invalidf("%s: network %s: %w", is, of, err)
 			}
 			if other := owner(a); other != "" {
-				return nil, ops.Errorf(ops.ReasonInUse, "%s: machine %s has the address %s: choose another address", is, other, a)
+				return nil, ops.Errorf(ops.ReasonInUse, "%s: %s has the address %s: choose another address", is, other, a)
 			}
 		}
 		list = append(list, a.String())
@@ -171,7 +172,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 // default network, if that exists.
 func DefaultInterfaces(st *catalog.State, n int) []*argonv1.NetworkInterface {
 	list := BlankInterfaces(max(1, n))
-	if usual, ok := ops.ByName(&st.Networks, record.DefaultNetwork); ok {
+	if usual := tenancy.Network(st, record.DefaultNetwork); usual != nil {
 		list[0].NetworkId = usual.GetMeta().GetId()
 	}
 	return list
@@ -186,7 +187,7 @@ func NetworkID(st *catalog.State, name string) string {
 	if name == userMode {
 		return ""
 	}
-	if n, ok := ops.ByName(&st.Networks, name); ok {
+	if n := tenancy.Network(st, name); n != nil {
 		return n.GetMeta().GetId()
 	}
 	return name

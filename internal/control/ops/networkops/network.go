@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
 
 // maxVNI is the highest VXLAN network identifier, which has 24 bits (RFC 7348).
@@ -35,8 +37,17 @@ type Networks struct {
 func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkRequest) (*argonv1.CreateNetworkResponse, error) {
 	var n *argonv1.Network
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		admin := ops.IsClusterAdmin(ctx, st)
+		if !admin && req.GetSpec().GetBridged() != nil { // Planning would reveal the devices of the servers.
+			return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may create a bridged network")
+		}
 		if n, err = planNetwork(st, req); err != nil {
 			return err
+		}
+		if !admin {
+			if err := checkTenantNetwork(st, n); err != nil {
+				return err
+			}
 		}
 		// Every network creation writes the oldest server's record. Two concurrent creations
 		// therefore conflict and cannot produce overlapping subnets. planMachine uses the same
@@ -65,7 +76,7 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 			return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: server %s has not reported support for networks: run the server as root and check its log, or remove the server if it is permanently lost", ops.Resource{Kind: "network", Name: name}, s.GetMeta().GetName())
 		}
 	}
-	n := &argonv1.Network{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
+	n := &argonv1.Network{Meta: st.NewMeta(name)}
 	var err error
 	if lan := req.GetSpec().GetBridged(); lan != nil {
 		n.Spec, err = planBridged(st, name, lan)
@@ -87,7 +98,7 @@ func checkNewName(st *catalog.State, name string) error {
 	if name == userMode {
 		return ops.Invalidf("network %s: this name is reserved for user-mode networking: choose another name", name)
 	}
-	if _, ok := ops.ByName(&st.Networks, name); ok {
+	if tenancy.Network(st, name) != nil {
 		return ops.AlreadyExists("network", name)
 	}
 	return nil
@@ -101,7 +112,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	}
 	taken, whose := takenSubnets(st)
 	if len(overlay.GetSubnets()) == 0 {
-		p, err := ipam.FreeSubnet(Pool, PoolBits, taken)
+		p, err := ipam.FreeSubnet(Pool, poolBits(st), taken)
 		if err != nil {
 			return nil, ops.Errorf(ops.ReasonTooMany, "%s: %w: specify a subnet in another range", ops.Resource{Kind: "network", Name: name}, err)
 		}
@@ -148,7 +159,7 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	for n := range st.Networks.Values() {
 		for _, p := range record.Subnets(n) {
-			taken, whose = append(taken, p), append(whose, ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}.String())
+			taken, whose = append(taken, p), append(whose, ops.Describe(st, "network", n))
 		}
 	}
 	for s := range st.Servers.Values() {
@@ -159,7 +170,7 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	for follows := range st.FloatingIPs.Values() {
 		for _, text := range follows.GetSpec().GetIps() {
 			if a, err := netip.ParseAddr(text); err == nil {
-				taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, ops.Resource{Kind: "floating-ip", Name: follows.GetMeta().GetName()}.String())
+				taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, ops.Describe(st, "floating-ip", follows))
 			}
 		}
 	}
@@ -205,7 +216,9 @@ func members(st *catalog.State, n *argonv1.Network) []*argonv1.NetworkMember {
 				continue
 			}
 			member := &argonv1.NetworkMember{Machine: m.GetMeta().GetName(), Mac: i.GetMac(), Addresses: i.GetAddresses()}
-			if on := m.GetAssignment().GetServerId(); on != "" {
+			if !st.Owns(m) {
+				member.Machine = hiddenName
+			} else if on := m.GetAssignment().GetServerId(); on != "" {
 				member.Server = ops.ServerName(st, on)
 			}
 			list = append(list, member)
@@ -231,7 +244,10 @@ func (s Networks) ListNetworks(ctx context.Context, req *argonv1.ListNetworksReq
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := ops.Page(req, ops.ByNames(&st.Networks, req.GetNamePrefix()), func(*argonv1.Network) bool { return true })
+	name := func(n *argonv1.Network) string { return n.GetMeta().GetName() }
+	list, next, err := ops.Page(req, ops.FromSlice(tenancy.Networks(st), name), func(n *argonv1.Network) bool {
+		return strings.HasPrefix(name(n), req.GetNamePrefix())
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -243,8 +259,8 @@ func (s Networks) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest
 	if err != nil {
 		return nil, err
 	}
-	n, ok := ops.ByName(&st.Networks, req.GetName())
-	if !ok {
+	n := tenancy.Network(st, req.GetName())
+	if n == nil {
 		return nil, ops.NotFound("network", req.GetName())
 	}
 	return &argonv1.GetNetworkResponse{Network: NetworkView(st, n), Members: members(st, n)}, nil
@@ -261,7 +277,7 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 		if err := ops.CheckRevision("network", n.GetMeta(), req); err != nil {
 			return err
 		}
-		if err := checkNoMembers(st, n); err != nil {
+		if err := cmp.Or(checkNotShared(st, n), checkNoMembers(st, n)); err != nil {
 			return err
 		}
 		if err := CheckNoFloatingIPs(ops.Resource{Kind: "network", Name: name}, slices.Collect(st.FloatingIPsIn(n.GetMeta().GetId()))); err != nil {

@@ -17,6 +17,7 @@ func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkReq
 	if err != nil {
 		return nil, err
 	}
+	st = withoutOtherProjects(st)
 	from := trace.Workload(st, req.GetFrom())
 	if from == nil {
 		return nil, ops.NotFound("machine", req.GetFrom())

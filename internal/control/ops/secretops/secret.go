@@ -43,7 +43,7 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 	same := false
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old, known := ops.ByName(&st.Secrets, name)
-		next := &argonv1.Secret{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}}
+		next := &argonv1.Secret{Meta: st.NewMeta(name)}
 		same = false
 		if known {
 			if err := cmp.Or(ops.CheckRevision("secret", old.GetMeta(), req), checkNotStoreKey(st, name)); err != nil {
@@ -242,6 +242,7 @@ func (s Secrets) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretV
 	if !usesSecret(st, req) {
 		return nil, ops.Errorf(ops.ReasonNotAllowed, "machine %.40q does not use version %d of secret %.130q", req.GetMachineId(), req.GetVersion(), name)
 	}
+	st = st.InProjectOf(st.Machines.Get(req.GetMachineId()))
 	if err := checkNotStoreKey(st, name); err != nil {
 		return nil, err
 	}

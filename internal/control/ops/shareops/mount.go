@@ -62,7 +62,7 @@ func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareReque
 		template := other.GetSpec().GetTemplate()
 		switch taken := record.ServerMount(template); {
 		case taken.GetServerId() != server.GetMeta().GetId():
-		case taken.GetPath() == at && proto.Equal(template.GetShares()[0], use) && other.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
+		case st.Owns(other) && taken.GetPath() == at && proto.Equal(template.GetShares()[0], use) && other.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
 			return other.GetMeta().GetName(), nil
 		case strings.HasPrefix(at+"/", taken.GetPath()+"/"), strings.HasPrefix(taken.GetPath(), at+"/"):
 			return "", ops.Errorf(ops.ReasonInUse, "server %s already mounts share %s at %s: unmount it first", req.GetServer(), template.GetShares()[0].GetName(), taken.GetPath())

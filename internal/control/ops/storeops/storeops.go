@@ -35,7 +35,9 @@ func (s Stores) ListStores(ctx context.Context, req *argonv1.ListStoresRequest) 
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ListStoresResponse{Stores: ops.MapViews(st, list, View), NextPageToken: next}, nil
+	views := ops.MapViews(st, list, View)
+	ops.CallerScope(ctx, st).RedactStores(views...)
+	return &argonv1.ListStoresResponse{Stores: views, NextPageToken: next}, nil
 }
 
 // GetStore returns one store.
@@ -48,7 +50,9 @@ func (s Stores) GetStore(ctx context.Context, req *argonv1.GetStoreRequest) (*ar
 	if !ok {
 		return nil, ops.NotFound(catalog.KindStore, req.GetName())
 	}
-	return &argonv1.GetStoreResponse{Store: View(st, store)}, nil
+	v := View(st, store)
+	ops.CallerScope(ctx, st).RedactStores(v)
+	return &argonv1.GetStoreResponse{Store: v}, nil
 }
 
 // View returns the API view of a store.

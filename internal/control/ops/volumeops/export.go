@@ -12,9 +12,11 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -35,6 +37,9 @@ type exportStream = ops.Sender[argonv1.ExportVolumeResponse]
 // ExportVolume streams a snapshot from a server that has it. If the request names no snapshot, a
 // temporary one is taken.
 func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest, to exportStream) error {
+	if st := s.Parts.CachedState(ctx); tenancy.HoldsMessages(st, catalog.Named(&st.Volumes, req.GetVolume())) && !ops.IsClusterAdmin(ctx, st) {
+		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may export the volume of a message bus")
+	}
 	if !slices.Contains([]string{formatRaw, formatQCOW2, formatStream}, req.GetFormat()) {
 		return ops.Invalidf("volume %s: invalid format %q (want raw, qcow2 or stream)", req.GetVolume(), req.GetFormat())
 	}

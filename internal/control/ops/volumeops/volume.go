@@ -33,6 +33,9 @@ type Volumes struct {
 }
 
 func (s Volumes) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequest) (*argonv1.CreateVolumeResponse, error) {
+	if req.GetTrust() && !ops.IsClusterAdmin(ctx, s.Parts.CachedState(ctx)) {
+		return nil, ops.Errorf(ops.ReasonNotAllowed, "volume %s: only a cluster admin may trust a volume, because servers then mount its file system", req.GetName())
+	}
 	meta := &argonv1.Meta{Name: req.GetName()}
 	if err := cmp.Or(ops.CheckName("volume", req.GetName()), ops.SetLabels("volume", meta, req.GetLabels(), nil)); err != nil {
 		return nil, err
@@ -130,7 +133,7 @@ func planCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.
 		return nil, err
 	}
 	v := &argonv1.Volume{
-		Meta:            &argonv1.Meta{Id: catalog.NewID(), Name: want.Name, Labels: want.labels, DeletionProtection: want.protected},
+		Meta:            &argonv1.Meta{Id: catalog.NewID(), Project: st.Project(), Name: want.Name, Labels: want.labels, DeletionProtection: want.protected},
 		SizeBytes:       size,
 		DesiredReplicas: replicas,
 		ImageId:         from.base.GetImageId(),
@@ -471,7 +474,7 @@ func (s Volumes) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 func includeInView(ctx context.Context, p *ops.Parts, name string) (release func(), err error) {
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
-	v, err := p.Store.Volumes.ByName(bounded, name)
+	v, err := p.Store.Volumes.ByNameIn(bounded, ops.ProjectFrom(ctx), name)
 	if errors.Is(err, catalog.ErrNotFound) {
 		return nil, ops.NotFound("volume", name)
 	}

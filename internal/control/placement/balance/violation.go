@@ -86,10 +86,10 @@ func (b *balance) fitsForSpread(v *argonv1.Volume, r *argonv1.Replica, to string
 // rulesOf returns a machine's affinity and anti-affinity keys in the form that MachinesInGroup
 // expects.
 func rulesOf(m *argonv1.Machine) (keys []string) {
-	if word := m.GetSpec().GetAntiAffinity(); word != "" {
+	if word := record.AntiAffinityGroup(m); word != "" {
 		keys = append(keys, "anti-affinity/"+word)
 	}
-	if word := m.GetSpec().GetAffinity(); word != "" {
+	if word := record.AffinityGroup(m); word != "" {
 		keys = append(keys, "affinity/"+word)
 	}
 	return keys

@@ -78,7 +78,7 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 // another server.
 func hasVolumeElsewhere(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {
 	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
-		home := driver.Home(catalog.Named(&st.Volumes, VolumeName(v, number)))
+		home := driver.Home(catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), VolumeName(v, number)))
 		return home != "" && home != serverID
 	})
 }
@@ -171,7 +171,7 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	m.Spec.VolumeIds, m.Spec.Container.Mounts = nil, nil
 	for _, v := range g.GetSpec().GetVolumes() {
 		name := VolumeName(v, number)
-		volume := catalog.Named(&st.Volumes, name)
+		volume := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), name)
 		if volume == nil {
 			return fmt.Errorf("volume %s does not exist", name)
 		}
@@ -218,8 +218,10 @@ func assignAddresses(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkIn
 }
 
 // Account returns the NATS account of an app's instances: the messaging group if set, and otherwise
-// the app's name.
-func Account(app string, c *argonv1.Container) string { return cmp.Or(c.GetMessagingGroup(), app) }
+// the app's name. Apps in different projects never share an account.
+func Account(project, app string, c *argonv1.Container) string {
+	return record.Qualify(project, cmp.Or(c.GetMessagingGroup(), app))
+}
 
 // Accounts returns the NATS accounts of all apps. It includes accounts that are still used by old
 // instances during a rolling update.
@@ -230,7 +232,7 @@ func Accounts(st *catalog.State) (list []string) {
 			specs = append(specs, g.GetHistory()[n-1].GetSpec())
 		}
 		for _, s := range specs {
-			list = append(list, Account(g.GetMeta().GetName(), s.GetTemplate().GetContainer()))
+			list = append(list, Account(g.GetMeta().GetProject(), g.GetMeta().GetName(), s.GetTemplate().GetContainer()))
 		}
 	}
 	slices.Sort(list)

@@ -14,7 +14,7 @@ func AccountOn(st *catalog.State, instanceID, serverID string) string {
 	if m.GetInstanceOf() == nil || m.GetAssignment().GetServerId() != serverID {
 		return ""
 	}
-	return Account(m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
+	return Account(m.GetMeta().GetProject(), m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
 }
 
 // GroupMembers returns the sorted names of the other apps in the given app's messaging group. An
@@ -22,7 +22,7 @@ func AccountOn(st *catalog.State, instanceID, serverID string) string {
 // would restore names the group.
 func GroupMembers(st *catalog.State, owner string) (names []string) {
 	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
-	for g := range st.Apps.Values() {
+	for g := range st.Apps.InProject() {
 		member := joins(g.GetSpec().GetTemplate()) || joins(rollbackTarget(g).GetTemplate())
 		for m := range st.InstancesOf(g.GetMeta().GetId()) {
 			member = member || joins(m.GetSpec())

@@ -56,7 +56,7 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	memory := m.GetSpec().GetMemoryBytes()
 	size := (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
 	v := &argonv1.Volume{
-		Meta:      &argonv1.Meta{Id: volumeID, Name: "memory-" + strings.ToLower(checkpointID)},
+		Meta:      &argonv1.Meta{Id: volumeID, Project: m.GetMeta().GetProject(), Name: "memory-" + strings.ToLower(checkpointID)},
 		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
@@ -96,7 +96,7 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 		return nil, nil, err
 	}
 	return &argonv1.Checkpoint{
-		Meta:      &argonv1.Meta{Id: ids.Checkpoint, Name: cmp.Or(name, nameAt(m, now)), Created: timestamppb.New(now)},
+		Meta:      &argonv1.Meta{Id: ids.Checkpoint, Project: m.GetMeta().GetProject(), Name: cmp.Or(name, nameAt(m, now)), Created: timestamppb.New(now)},
 		MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED, Purpose: purpose,
 		MemoryVolumeId: ids.Memory,
 	}, memory, nil

@@ -34,13 +34,16 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	d := placement.Demand{
 		Need: placement.NeedOf(m), KVM: m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM,
 		Networks: record.InNetwork(m), LANs: bridgedNetworks(st, m), ExternalBridges: floatingIPBridges(st, m),
-		AntiAffinity: m.GetSpec().GetAntiAffinity(), Affinity: m.GetSpec().GetAffinity(), TPM: hardware.TPM(m.GetSpec().GetModel()),
+		AntiAffinity: record.AntiAffinityGroup(m), Affinity: record.AffinityGroup(m), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
 		Level: requiredCPULevel(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
 		NFSServer: needs.NFSServer, NFSClient: needs.NFSClient, CephFSGateway: needs.CephGateway, CephFSClient: needs.CephClient,
 	}
 	if !record.IsContainer(m) {
 		d.Platform = PlatformOf(st, m)
+		d.NoEmulation = lacks(st, m, argonv1.HostAccess_HOST_ACCESS_EMULATION)
+		d.Emulated = m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG
+		d.NoXen = m.GetSpec().GetDirectBoot() != nil && lacks(st, m, argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS)
 	}
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
@@ -54,12 +57,18 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		memory := st.Checkpoints.Get(resume.GetCheckpointId())
 		d.KVM = d.KVM || memory.GetPlatform().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM
 		d.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), memory.GetPlatform().GetAcceleration())
+		d.Emulated = memory.GetPlatform().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG
 		d.Started = memory.GetMachine().GetAssignment().GetActiveHardware()
 		if to := resume.GetServerId(); placement.Alive(st, to) && to != at {
 			d.On = to
 		}
 	}
 	return d
+}
+
+// lacks reports whether a machine must be placed so that it does not use a host feature.
+func lacks(st *catalog.State, m *argonv1.Machine, feature argonv1.HostAccess) bool {
+	return m.GetRestricted() && !record.HasHostAccess(st.ProjectByKey(m.GetMeta().GetProject()), feature)
 }
 
 // PlatformOf returns the hypervisors on which a machine can boot.

@@ -40,7 +40,7 @@ func NeedsOf(st *catalog.State, m *argonv1.Machine) (n Needs) {
 	n.CephGateway = n.NFSServer && st.Apps.Get(m.GetInstanceOf().GetAppId()).GetSubvolume() != nil
 	n.CephClient = n.CephGateway
 	for _, use := range m.GetSpec().GetShares() {
-		if InCeph(st, use.GetName()) {
+		if InCeph(st.InProjectOf(m), use.GetName()) {
 			n.CephClient = true
 		} else {
 			n.NFSClient = true

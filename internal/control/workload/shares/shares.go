@@ -52,6 +52,7 @@ func Addresses(m *argonv1.Machine, networkID string) (list []netip.Addr) {
 // Mounts returns the shares that a workload mounts. It fails if a share has no address yet. It
 // works on a partial view, which has a summary of every workload in the same network.
 func Mounts(st *catalog.State, m *argonv1.Machine) (list []share.Mount, err error) {
+	st = st.InProjectOf(m)
 	for _, use := range m.GetSpec().GetShares() {
 		if use.GetPath() == "" {
 			continue
@@ -86,6 +87,7 @@ func ParseCIDR(text string) (netip.Prefix, error) {
 // Export returns the clients that a share's file server must serve. The cost is linear in their
 // number, multiplied by the number of servers if the share allows any CIDR.
 func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
+	st = st.InProjectOf(fileServer)
 	name, settings := fileServer.GetMeta().GetName(), fileServer.GetSpec().GetContainer().GetExport()
 	e := share.Export{ServerID: fileServer.GetAssignment().GetServerId(), RootSquash: settings.GetRootSquash()}
 	for m := range st.MachinesSharing(name) {
@@ -175,7 +177,7 @@ func Settings(g *argonv1.App) *argonv1.ShareExport {
 // server that runs the file server counts.
 func Usage(st *catalog.State, fileServer *argonv1.Machine) *argonv1.ShareUsage {
 	for _, u := range st.Usage.Get(fileServer.GetAssignment().GetServerId()).GetShares() {
-		if u.GetName() == fileServer.GetMeta().GetName() {
+		if u.GetName() == fileServer.GetMeta().GetName() && u.GetProject() == fileServer.GetMeta().GetProject() {
 			return u
 		}
 	}

@@ -1,0 +1,211 @@
+package accessops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
+)
+
+// CreateProject creates a project and, if the servers support networks, its default network.
+func (s Access) CreateProject(ctx context.Context, req *argonv1.CreateProjectRequest) (*argonv1.CreateProjectResponse, error) {
+	name := req.GetName()
+	if err := ops.CheckName(catalog.KindProject, name); err != nil {
+		return nil, err
+	}
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if st.ProjectByKey(record.ProjectKey(name)) != nil {
+			return ops.AlreadyExists(catalog.KindProject, name)
+		}
+		p := &argonv1.Project{Meta: &argonv1.Meta{Name: name}, Spec: cmp.Or(proto.CloneOf(req.GetSpec()), &argonv1.ProjectSpec{})}
+		if err := planProject(st, txn, nil, p); err != nil {
+			return err
+		}
+		txn.Create(p)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	res := &argonv1.CreateProjectResponse{Project: projectView(st, ops.RightsOf(ctx, st), st.ProjectByKey(name))}
+	if record.HasCapability(ops.OldestServer(st), record.CapNetworks) {
+		networks := networkops.Networks{Parts: s.Parts}
+		if _, err := networks.CreateNetwork(ops.WithProject(ctx, name), &argonv1.CreateNetworkRequest{Name: record.DefaultNetwork}); err != nil {
+			res.Warnings = append(res.Warnings, fmt.Sprintf("project %s has no default network: %v", name, err))
+		}
+	}
+	return res, nil
+}
+
+// planProject validates and normalizes the spec of p, whose previous record is old.
+func planProject(st *catalog.State, txn *catalog.Txn, old, p *argonv1.Project) error {
+	is, spec := ops.Resource{Kind: catalog.KindProject, Name: p.GetMeta().GetName()}, p.GetSpec()
+	for _, feature := range spec.GetHostAccess() {
+		if feature == argonv1.HostAccess_HOST_ACCESS_UNSPECIFIED || !ops.IsKnownEnum(feature) {
+			return ops.Invalidf("%s: invalid host access %d", is, feature)
+		}
+	}
+	for i, key := range spec.GetNetworkIds() {
+		n, ok := ops.ByNameOrID(st, &st.Networks, key)
+		switch {
+		case !ok:
+			return ops.NotFound(catalog.KindNetwork, key)
+		case n.GetSpec().GetBridged() == nil || keyOf(p) == "":
+			return ops.Invalidf("%s: cannot share network %s: only the default project's bridged networks can be shared, with other projects", is, key)
+		case catalog.NamedIn(&st.Networks, keyOf(p), n.GetMeta().GetName()) != nil, n.GetMeta().GetName() == record.DefaultNetwork && old == nil:
+			return ops.Errorf(ops.ReasonExists, "%s has its own network named %s: rename one of the two networks", is, n.GetMeta().GetName())
+		}
+		spec.NetworkIds[i] = n.GetMeta().GetId()
+		txn.Touch(n) // conflicts with a concurrent removal
+	}
+	for _, id := range old.GetSpec().GetNetworkIds() {
+		if !slices.Contains(spec.GetNetworkIds(), id) && tenancy.UsesNetwork(st.In(keyOf(p)), id) {
+			return ops.Errorf(ops.ReasonInUse, "%s still has workloads or floating IPs in network %s: remove them first", is, st.Networks.Get(id).GetMeta().GetName())
+		}
+	}
+	spec.HostAccess, spec.NetworkIds = distinct(spec.GetHostAccess()), distinct(spec.GetNetworkIds())
+	if proto.Size(spec.GetQuota()) == 0 {
+		spec.Quota = nil
+	}
+	return CheckText("description", spec.GetDescription())
+}
+
+// ListProjects returns the projects in which the caller has a role.
+func (s Access) ListProjects(ctx context.Context, req *argonv1.ListProjectsRequest) (*argonv1.ListProjectsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	rights, name := ops.RightsOf(ctx, st), func(p *argonv1.Project) string { return p.GetMeta().GetName() }
+	list, next, err := ops.Page(req, ops.FromSlice(readableProjects(st, rights), name), func(p *argonv1.Project) bool {
+		return strings.HasPrefix(name(p), req.GetNamePrefix())
+	})
+	res := &argonv1.ListProjectsResponse{NextPageToken: next}
+	for _, p := range list {
+		res.Projects = append(res.Projects, projectView(st, rights, p))
+	}
+	return res, err
+}
+
+// GetProject returns one project. A project in which the caller has no role is not found.
+func (s Access) GetProject(ctx context.Context, req *argonv1.GetProjectRequest) (*argonv1.GetProjectResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	rights, p := ops.RightsOf(ctx, st), st.ProjectByKey(record.ProjectKey(req.GetName()))
+	if p == nil || rights.In(keyOf(p)) == authz.None {
+		return nil, ops.NotFound(catalog.KindProject, req.GetName())
+	}
+	return &argonv1.GetProjectResponse{Project: projectView(st, rights, p)}, nil
+}
+
+// SetProject changes a project. Lowering a quota or withdrawing host access stops no workload.
+func (s Access) SetProject(ctx context.Context, req *argonv1.SetProjectRequest) (*argonv1.SetProjectResponse, error) {
+	key := record.ProjectKey(req.GetName())
+	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		old := st.ProjectByKey(key)
+		if old == nil || req.GetName() == "" {
+			return ops.NotFound(catalog.KindProject, req.GetName())
+		}
+		p := proto.CloneOf(old)
+		if err := cmp.Or(ops.CheckRevision(catalog.KindProject, p.GetMeta(), req), setSpec(catalog.KindProject, p.GetSpec(), req), planProject(st, txn, old, p)); err != nil {
+			return err
+		}
+		if s.Parts.SetChangedBy(ctx, st, p.GetMeta()); p.GetMeta().GetRevision() == 0 {
+			txn.Create(p)
+		} else {
+			txn.Put(p)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.SetProjectResponse{Project: projectView(st, ops.RightsOf(ctx, st), st.ProjectByKey(key))}, nil
+}
+
+// RemoveProject removes a project that owns nothing but its default network.
+func (s Access) RemoveProject(ctx context.Context, req *argonv1.RemoveProjectRequest) (*argonv1.RemoveProjectResponse, error) {
+	name := req.GetName()
+	if name == record.DefaultProject {
+		return nil, ops.Invalidf("the default project cannot be removed")
+	}
+	// The network is deleted first, because the catalog deletes only a project that is already empty.
+	for removed := false; !removed; {
+		_, err := s.Parts.UpdateAndRead(ops.WithProject(ctx, name), func(st *catalog.State, txn *catalog.Txn) error {
+			p, err := editable(catalog.KindProject, &st.Projects, req)
+			if err != nil {
+				return err
+			}
+			if owned := contents(st); len(owned) > 0 {
+				return ops.Errorf(ops.ReasonInUse, "%s is not empty: remove %s first", ops.Resource{Kind: catalog.KindProject, Name: name}, strings.Join(owned, "; "))
+			}
+			network := catalog.Named(&st.Networks, record.DefaultNetwork)
+			if removed = network == nil; removed {
+				dropReferences(st, txn.Delete(p), name)
+			} else {
+				txn.Delete(network)
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return &argonv1.RemoveProjectResponse{}, nil
+}
+
+// contents describes the objects that prevent the removal of the selected project.
+func contents(st *catalog.State) []string {
+	return slices.Concat(
+		namesOf("machine", &st.Machines, func(m *argonv1.Machine) bool { return st.Apps.Has(m.GetInstanceOf().GetAppId()) }),
+		namesOf("app", &st.Apps, record.IsShare),
+		namesOf("share", &st.Apps, func(g *argonv1.App) bool { return !record.IsShare(g) }),
+		namesOf("volume", &st.Volumes, nil), namesOf("checkpoint", &st.Checkpoints, nil), namesOf("image", &st.Images, nil),
+		namesOf("secret", &st.Secrets, nil), namesOf("floating IP", &st.FloatingIPs, nil), namesOf("firewall rule", &st.Firewall, nil),
+		namesOf("network", &st.Networks, func(n *argonv1.Network) bool { return n.GetMeta().GetName() == record.DefaultNetwork }),
+	)
+}
+
+func namesOf[R record.Named](noun string, records *catalog.Records[R], skip func(R) bool) []string {
+	var names []string
+	for r := range records.InProject() {
+		if skip == nil || !skip(r) {
+			names = append(names, r.GetMeta().GetName())
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{describe.Names(noun, names)}
+}
+
+// dropReferences deletes a project's role bindings and tasks, which a later project of the same
+// name must not inherit.
+func dropReferences(st *catalog.State, txn *catalog.Txn, project string) {
+	inProject := func(b *argonv1.RoleBinding) bool { return b.GetProject() == project }
+	for _, sub := range subjects(st) {
+		if slices.ContainsFunc(*sub.roles, inProject) {
+			*sub.roles = slices.DeleteFunc(*sub.roles, inProject)
+			txn.Put(sub.record)
+		}
+	}
+	for t := range st.Tasks.Values() {
+		if t.GetMeta().GetProject() == project {
+			txn.Delete(t)
+		}
+	}
+}

@@ -1,0 +1,124 @@
+package ops
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
+)
+
+// This file checks each transaction of an API call against the rules of its project. The checks
+// look at the resulting records and not at the request, so they cover every operation that can
+// produce such a record: create, set, clone, import, roll back and apply.
+
+// restrict marks a machine that is created by a caller who is not a cluster admin.
+func restrict(r catalog.Record) {
+	if m, ok := r.(*argonv1.Machine); ok {
+		m.Restricted = true
+	}
+}
+
+// admit returns an error if a transaction crosses a project boundary, uses host access that was not
+// granted, or exceeds the quota. Cluster admins need no grant.
+func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
+	next, writes := txn.Preview(st)
+	writes = slices.DeleteFunc(writes, func(w catalog.Write) bool {
+		return !catalog.OwnedByProjects(w.Kind) || !w.Deleted && proto.Equal(w.Old, w.New)
+	})
+	if len(writes) == 0 {
+		return nil
+	}
+	project := st.ProjectByKey(st.Project())
+	if project == nil {
+		return NotFound(catalog.KindProject, st.Project())
+	}
+	for _, w := range writes {
+		if err := checkReferences(next, w); err != nil {
+			return err
+		}
+		if !admin {
+			if err := checkHostAccess(st, project, w); err != nil {
+				return err
+			}
+		}
+	}
+	quota := project.GetSpec().GetQuota()
+	if quota == nil {
+		return nil
+	}
+	grows, err := tenancy.CheckQuota(quota, tenancy.UsageOf(st), tenancy.UsageOf(next))
+	if grows {
+		txn.Touch(project) // Two transactions must not both use the same remainder of the quota.
+	}
+	return quotaError(project, err)
+}
+
+func quotaError(project *argonv1.Project, err error) error {
+	if err == nil {
+		return nil
+	}
+	name := project.GetMeta().GetName()
+	return Errorf(ReasonQuotaExceeded, "%s: %w", Resource{catalog.KindProject, name}, err).Suggest(Remedy(ActionShow, catalog.KindProject, name))
+}
+
+// CheckStorageQuota returns an error if the selected project cannot store size more bytes. It lets
+// an import fail before the data is transferred.
+func CheckStorageQuota(st *catalog.State, size uint64) error {
+	project := st.ProjectByKey(st.Project())
+	if project.GetSpec().GetQuota() == nil {
+		return nil
+	}
+	used := tenancy.UsageOf(st)
+	_, err := tenancy.CheckQuota(project.GetSpec().GetQuota(), used, tenancy.Usage{StorageBytes: used.StorageBytes + size})
+	return quotaError(project, err)
+}
+
+// checkReferences rejects a workload that refers to another project's objects (invariant A3).
+// Operations resolve references within the project, so this is a second line of defense.
+func checkReferences(next *catalog.State, w catalog.Write) error {
+	r, spec := w.New.(record.Named), tenancy.SpecOf(w.New)
+	if created := !w.Old.ProtoReflect().IsValid(); created && !next.Owns(r) && r.GetMeta().GetProject() != record.InternalProject {
+		return fmt.Errorf("create %s %s: the record is not in the project of the call", w.Kind, r.GetMeta().GetName())
+	}
+	if w.Deleted || proto.Equal(spec, tenancy.SpecOf(w.Old)) {
+		return nil
+	}
+	next = next.InProjectOf(r)
+	for _, nic := range spec.GetNetworks() {
+		if id := nic.GetNetworkId(); next.Networks.Has(id) && tenancy.Network(next, id) == nil {
+			return NotFound(catalog.KindNetwork, id)
+		}
+	}
+	for _, id := range spec.GetVolumeIds() {
+		if v := next.Volumes.Get(id); v != nil && !next.Owns(v) {
+			return NotFound(catalog.KindVolume, id)
+		}
+	}
+	if i := next.Images.Get(spec.GetContainer().GetImageId()); i != nil && !next.Owns(i) {
+		return NotFound(catalog.KindImage, i.GetMeta().GetId())
+	}
+	return nil
+}
+
+// checkHostAccess rejects new uses of host features that the project lacks. A workload keeps the
+// features that a cluster admin gave it.
+func checkHostAccess(st *catalog.State, project *argonv1.Project, w catalog.Write) error {
+	is := Resource{w.Kind, w.New.(record.Named).GetMeta().GetName()}
+	if what := cmp.Or(tenancy.Reserved(st, w.Old), tenancy.Reserved(st, w.New)); what != "" {
+		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, what)
+	}
+	had := tenancy.NeedsOf(st, w.Old)
+	for _, need := range tenancy.NeedsOf(st, w.New) {
+		if !slices.Contains(had, need) && !record.HasHostAccess(project, need.Feature) {
+			return Errorf(ReasonNotAllowed, "%s needs %s, which is not allowed in project %s", is, need.What, project.GetMeta().GetName()).
+				Suggest(RemedyWith(ActionAllowHostAccess, catalog.KindProject, project.GetMeta().GetName(), record.FormatEnum(need.Feature)))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,96 @@
+package networkops
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
+)
+
+// This file has the rules for networks that apply because several projects share the servers.
+
+const (
+	// projectPoolBits is the prefix length of a subnet from Pool in a project other than the default
+	// project. It leaves space for about 2,000 networks.
+	projectPoolBits = 20
+	// maxTenantNetworks limits the networks that editors can create in one project, so that they
+	// cannot exhaust Pool.
+	maxTenantNetworks = 16
+	// hiddenName replaces the name of an object in another project.
+	hiddenName = "(another project)"
+)
+
+func poolBits(st *catalog.State) int {
+	if st.Project() == "" {
+		return PoolBits
+	}
+	return projectPoolBits
+}
+
+// checkTenantNetwork checks a new overlay of a caller who is not a cluster admin. Servers route an
+// overlay's subnets to it, so an arbitrary subnet could capture their traffic to any other host.
+func checkTenantNetwork(st *catalog.State, n *argonv1.Network) error {
+	is := ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}
+	for _, p := range record.Subnets(n) {
+		if inPool := Pool.Contains(p.Addr()) && p.Bits() >= poolBits(st); !inPool && p != ipam.UniqueLocal(n.GetMeta().GetId()) {
+			return ops.Errorf(ops.ReasonNotAllowed, "%s: only a cluster admin may use subnet %s: omit the subnet, or choose a /%d or smaller in %s", is, p, poolBits(st), Pool)
+		}
+	}
+	if len(slices.Collect(st.Networks.InProject())) >= maxTenantNetworks {
+		return ops.Errorf(ops.ReasonTooMany, "%s: the project has %d networks, and only a cluster admin may create more", is, maxTenantNetworks)
+	}
+	return nil
+}
+
+// checkNotShared returns an error if other projects may use a network.
+func checkNotShared(st *catalog.State, n *argonv1.Network) error {
+	for p := range st.Projects.Values() {
+		if slices.Contains(p.GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
+			return ops.Errorf(ops.ReasonInUse, "%s is shared with other projects: remove it from them first", ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}).
+				Suggest(ops.Remedy(ops.ActionList, catalog.KindProject, ""))
+		}
+	}
+	return nil
+}
+
+// withoutOtherProjects returns the state in which a packet is traced. The workloads of other
+// projects look like external hosts, and their networks and rules have no names.
+func withoutOtherProjects(st *catalog.State) *catalog.State {
+	own := st.Clone()
+	for id, m := range st.Machines.All() {
+		if !st.Owns(m) {
+			own.Machines.Delete(id)
+		}
+	}
+	for id, a := range st.FloatingIPs.All() {
+		if !st.Owns(a) {
+			own.FloatingIPs.Delete(id)
+		}
+	}
+	for id, n := range st.Networks.All() {
+		if tenancy.Network(st, id) == nil {
+			own.Networks.Put(id, anonymized(n))
+		}
+	}
+	for id, r := range st.Firewall.All() {
+		if !st.Owns(r) {
+			own.Firewall.Put(id, anonymized(r))
+		}
+	}
+	return own
+}
+
+func anonymized[R interface {
+	proto.Message
+	record.Named
+}](r R) R {
+	r = proto.CloneOf(r)
+	r.GetMeta().Name = hiddenName
+	return r
+}

@@ -1,0 +1,118 @@
+package tenancy
+
+import (
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// firstUnprivilegedPort is the lowest port that a Linux process can bind without being root.
+const firstUnprivilegedPort = 1024
+
+// Need is one use of a host feature by a workload.
+type Need struct {
+	Feature argonv1.HostAccess
+	// What describes the use, as in "capability NET_ADMIN".
+	What string
+}
+
+// SpecOf returns the spec of a machine or the instance template of an app, and nil for other records.
+func SpecOf(r catalog.Record) *argonv1.MachineSpec {
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		return r.GetSpec()
+	case *argonv1.App:
+		return r.GetSpec().GetTemplate()
+	}
+	return nil
+}
+
+// NeedsOf returns the host features without which a machine or an app cannot run.
+func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
+	spec := SpecOf(r)
+	for _, p := range spec.GetPorts() {
+		if p.GetClusterPort() < firstUnprivilegedPort {
+			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_LOW_PORTS, "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())})
+		}
+	}
+	for _, name := range spec.GetContainer().GetCapabilities() {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES, "capability " + name})
+	}
+	m, _ := r.(*argonv1.Machine)
+	if m == nil || record.IsContainer(m) {
+		if len(spec.GetShares()) > 0 {
+			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "a share in a container"})
+		}
+		return needs
+	}
+	if !canVirtualize(st, spec) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_EMULATION, "emulation"})
+	}
+	// Placement keeps a restricted machine off Xen, unless the machine asks for Xen.
+	if boot := spec.GetDirectBoot(); boot != nil && (hardware.WantsXen(spec.GetModel()) || !m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
+	}
+	return needs
+}
+
+// canVirtualize reports whether any server can run a machine without emulating it.
+func canVirtualize(st *catalog.State, spec *argonv1.MachineSpec) bool {
+	platform := hardware.PlatformOf(spec)
+	return spec.GetAcceleration() != argonv1.Acceleration_ACCELERATION_TCG && anyServer(st, func(s *argonv1.Server) bool {
+		return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && platform.Native(s) || platform.UsesXen(s)
+	})
+}
+
+func anyServer(st *catalog.State, match func(*argonv1.Server) bool) bool {
+	for s := range st.Servers.Values() {
+		if match(s) {
+			return true
+		}
+	}
+	return false
+}
+
+// IsBuiltIn reports whether a container runs a part of Argon: a file server, a server's mount of a
+// share, or a message bus.
+func IsBuiltIn(s *argonv1.MachineSpec) bool {
+	return record.IsFileServer(s) || record.ServerMount(s) != nil || s.GetContainer().GetBus()
+}
+
+// Reserved describes a record that only cluster admins may create, change or remove, because it
+// affects the servers or other projects. It returns "" for any other record.
+func Reserved(st *catalog.State, r catalog.Record) string {
+	switch r := r.(type) {
+	case *argonv1.Network:
+		if r.GetSpec().GetBridged() != nil {
+			return "a bridged network"
+		}
+	case *argonv1.FirewallRule:
+		for p := range st.Projects.Values() {
+			if slices.Contains(p.GetSpec().GetNetworkIds(), r.GetSpec().GetNetworkId()) {
+				return "a firewall rule of a shared network"
+			}
+		}
+	case *argonv1.Volume:
+		if HoldsMessages(st, r) || HoldsMessages(st, st.Volumes.Get(r.GetBase().GetVolumeId())) {
+			return "the volume of a message bus"
+		}
+	}
+	switch spec := SpecOf(r); {
+	case spec.GetContainer().GetBus():
+		return "a message bus"
+	case record.ServerMount(spec) != nil:
+		return "a server's mount of a share"
+	}
+	return ""
+}
+
+// HoldsMessages reports whether a volume belongs to a message bus, which serves all projects.
+func HoldsMessages(st *catalog.State, v *argonv1.Volume) bool {
+	for m := range st.MachinesOf(v.GetMeta().GetId()) {
+		return m.GetSpec().GetContainer().GetBus()
+	}
+	return false
+}

@@ -1,0 +1,109 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// interceptor authorizes and audits each call, and maps each error to its Connect code.
+type interceptor struct{ api *API }
+
+func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (res connect.AnyResponse, err error) {
+		c := i.api.begin(ctx, req.Spec().Procedure, req.Any())
+		if err = i.api.authorize(ctx, c.procedure); err == nil {
+			err = i.api.authorizeObject(ctx, c.procedure, c.request)
+		}
+		if err == nil {
+			res, err = next(ctx, req)
+		}
+		if c.err = err; err == nil {
+			c.response = res.Any()
+		}
+		if i.api.audit(ctx, c); err != nil {
+			return nil, i.api.asConnect(ctx, c.procedure, err)
+		}
+		return res, nil
+	}
+}
+
+func (i interceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
+		if c.err = i.api.authorize(ctx, c.procedure); c.err == nil {
+			c.err = next(ctx, &checkedStream{conn, func(first any) error {
+				c.request = first
+				if err := i.api.authorizeObject(ctx, c.procedure, first); err != nil {
+					return err
+				}
+				i.api.audit(ctx, c.opening())
+				return nil
+			}})
+		} else if c.user != "" {
+			c.request = firstRequest(conn) // The audit entry names the object of the denied call.
+		}
+		if i.api.audit(ctx, c); c.err != nil {
+			return i.api.asConnect(ctx, c.procedure, c.err)
+		}
+		return nil
+	}
+}
+
+// firstRequest reads the first message of a stream, or returns nil.
+func firstRequest(conn connect.StreamingHandlerConn) any {
+	request := dynamicpb.NewMessage(methodOf(conn.Spec().Procedure).Input())
+	if conn.Receive(request) != nil {
+		return nil
+	}
+	return request
+}
+
+// callOnBehalf implements apply.CallFunc.
+func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(context.Context) error) error {
+	c := a.begin(ctx, procedureFor(request), request)
+	if !takesProject(permissionOf(c.procedure)) {
+		ctx = ops.WithProject(ctx, "")
+	}
+	if c.err = a.authorize(ctx, c.procedure); c.err == nil {
+		c.err = run(ctx)
+	}
+	a.audit(ctx, c)
+	return c.err
+}
+
+// procedureFor returns the RPC that takes a request. By convention, the request is named after the
+// RPC, and its file defines one service.
+func procedureFor(request proto.Message) string {
+	d := request.ProtoReflect().Descriptor()
+	return fmt.Sprintf("/%s/%s", d.ParentFile().Services().Get(0).FullName(), strings.TrimSuffix(string(d.Name()), "Request"))
+}
+
+// checkedStream authorizes and audits a streaming call when its first message arrives, because that
+// message names the object that the call acts on.
+type checkedStream struct {
+	connect.StreamingHandlerConn
+	check func(first any) error // nil after it has succeeded
+}
+
+// Receive implements connect.StreamingHandlerConn.
+func (s *checkedStream) Receive(m any) error {
+	if err := s.StreamingHandlerConn.Receive(m); err != nil || s.check == nil {
+		return err
+	}
+	if err := s.check(m); err != nil {
+		return err
+	}
+	s.check = nil
+	return nil
+}

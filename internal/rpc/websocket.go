@@ -1,0 +1,80 @@
+package rpc
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/coder/websocket"
+
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// Browsers cannot stream a request body, so they call bidirectional RPCs through a WebSocket at
+// webSocketPrefix plus the procedure. Binary messages carry the two bodies of a Connect streaming
+// call unchanged. The call then passes through the same handlers as any other, and so is
+// authenticated, authorized, audited, forwarded and revoked in the same way.
+const (
+	webSocketPrefix   = "/ws"
+	webSocketProtocol = "argon.v1"
+	// sessionProtocol prefixes the subprotocol that replaces sessionHeader, because a page cannot set
+	// the headers of a WebSocket.
+	sessionProtocol = "session."
+)
+
+func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
+	procedure := strings.TrimPrefix(r.URL.Path, webSocketPrefix)
+	if method := methodOf(procedure); method == nil || !method.IsStreamingClient() || ops.CallerFrom(r.Context()).Server() != nil {
+		http.NotFound(w, r)
+		return
+	}
+	socket, err := websocket.Accept(w, r, &websocket.AcceptOptions{Subprotocols: []string{webSocketProtocol}})
+	if err != nil {
+		return // Accept has written the response, for example to a request from another origin.
+	}
+	conn := websocket.NetConn(r.Context(), socket, websocket.MessageBinary)
+	defer conn.Close()
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	tunnel := &webSocketCall{Conn: conn, header: http.Header{}, cancel: cancel}
+
+	call := r.Clone(ctx)
+	call.Method, call.URL, call.Body, call.ContentLength = http.MethodPost, &url.URL{Path: procedure}, io.NopCloser(tunnel), -1
+	call.ProtoMajor, call.ProtoMinor = 2, 0 // Connect requires HTTP/2 for full duplex.
+	call.Header = http.Header{"Content-Type": {"application/connect+proto"}, "Cookie": r.Header["Cookie"], "Authorization": r.Header["Authorization"]}
+	call.Header.Set(client.ProjectHeader, r.URL.Query().Get("project"))
+	for protocol := range strings.SplitSeq(r.Header.Get("Sec-WebSocket-Protocol"), ",") {
+		if half, ok := strings.CutPrefix(strings.TrimSpace(protocol), sessionProtocol); ok {
+			call.Header.Set(sessionHeader, half)
+		}
+	}
+	api.ServeHTTP(tunnel, call)
+}
+
+// webSocketCall is both the request body and the http.ResponseWriter of a tunneled call.
+type webSocketCall struct {
+	net.Conn
+	header http.Header
+	cancel context.CancelFunc
+}
+
+// Read cancels the call when the socket closes, because a WebSocket cannot be half closed.
+func (c *webSocketCall) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if err != nil {
+		c.cancel()
+		return n, context.Canceled
+	}
+	return n, nil
+}
+
+func (c *webSocketCall) Header() http.Header { return c.header }
+
+// WriteHeader does nothing, because Connect reports a stream's errors in its body.
+func (*webSocketCall) WriteHeader(int) {}
+
+func (*webSocketCall) Flush() {}
