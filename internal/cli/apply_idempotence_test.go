@@ -32,6 +32,10 @@ var baseDocuments = map[string][]string{
 		`{image: debian, stopped: true, cd: cd, spec: {firmware: uefi, volumeIds: [data], model: {chipset: q35}}}`,
 		`{image: app-disk, spec: {container: {imageId: app-disk}}}`,
 	},
+	"notifier": {
+		`spec: {webhookUrl: "https://example.com/hook"}`,
+		`spec: {smtpServer: "example.com:25", from: a@example.com, to: [b@example.com]}`,
+	},
 	"app": {
 		`spec: {template: {container: {imageId: app}}}`,
 		`spec: {instances: 3, template: {container: {imageId: app}}}`,
@@ -105,6 +109,10 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"NetworkInterface.addresses":          {`[10.7.0.9]`, `["FD00:7:0::9", 10.7.0.9]`},
 	"NetworkInterface.mac":                {`"52:54:00:AB:CD:EF"`},
 	"NetworkInterface.network_id":         {`default`, `user`},
+	"NotifierSpec.webhook_url":            {`https://example.com/other`},
+	"NotifierSpec.smtp_server":            {`"example.com:587"`},
+	"NotifierSpec.from":                   {`c@example.com`},
+	"NotifierSpec.to":                     {`[d@example.com, c@example.com]`},
 	"Overlay.subnets":                     {`[10.9.0.0/16]`, `["FD00:9::/64", 10.9.0.0/16]`},
 	"AppVolume.file_system":               {`xfs`},
 	"AppVolume.path":                      {`/srv//data/`},
@@ -119,6 +127,10 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"SecretRef.path":                      {`/etc//key`},
 	"ShareSpec.store":                     {`mirror`},
 	"Storage.store":                       {`mirror`},
+	// These fields need an encryption key or a certificate. TestNotifier applies them.
+	"CreateNotifierRequest.secret": nil,
+	"NotifierSpec.smtp_user":       nil,
+	"NotifierSpec.ca_pem":          nil,
 	// Only the share service sets these fields, so no document has a valid value.
 	"ServerMount.path":      nil,
 	"ServerMount.server_id": nil,

@@ -165,7 +165,7 @@ func (s *apiServer) reset(keep *catalog.State) {
 	for {
 		st, txn := s.state(), s.parts.Store.Txn()
 		n := deleteNew(txn, &st.FloatingIPs, &keep.FloatingIPs) + deleteNew(txn, &st.Firewall, &keep.Firewall) +
-			deleteNew(txn, &st.Apps, &keep.Apps) + deleteNew(txn, &st.Machines, &keep.Machines) +
+			deleteNew(txn, &st.Notifiers, &keep.Notifiers) + deleteNew(txn, &st.Apps, &keep.Apps) + deleteNew(txn, &st.Machines, &keep.Machines) +
 			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks)
 		if n == 0 {
 			return

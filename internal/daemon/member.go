@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/clustershutdown"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/keyrotation"
+	"github.com/argon-cluster/argon/internal/control/notify"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 	"github.com/argon-cluster/argon/internal/control/ops/taskops"
 	"github.com/argon-cluster/argon/internal/control/subvolumes"
@@ -180,6 +181,7 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	g.Go(func() error { return s.member.Discovery.IntroduceToLostServers(ctx, m.view) })
 	g.Go(func() error { return rotator.Run(ctx) })
 	g.Go(func() error { return taskops.Leader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx) })
+	g.Go(func() error { return notify.Leader{Parts: s.Parts(), Warnings: clusterops.Warnings}.Run(ctx) })
 	g.Go(func() error {
 		return clustershutdown.Leader{ServerID: s.member.ID(), Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx)
 	})

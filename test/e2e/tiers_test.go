@@ -55,7 +55,7 @@ var longTier = []string{
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
 	// These tests wait for several sampling or notification intervals.
-	"TestUsageHistory",
+	"TestUsageHistory", "TestNotifications",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover",
 }

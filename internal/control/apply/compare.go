@@ -63,7 +63,7 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 	for i := range fields.Len() {
 		f := fields.Get(i)
 		inside, ok := present[string(f.Name())]
-		if options, _ := f.Options().(*descriptorpb.FieldOptions); !ok || options.GetDebugRedact() {
+		if options, _ := f.Options().(*descriptorpb.FieldOptions); !ok || options.GetDebugRedact() && !slices.Contains(comparedCredentials, f.FullName()) {
 			continue
 		}
 		at, w, h := in.join(f.JSONName(), string(f.Name())), want.Get(f), have.Get(f)
@@ -112,6 +112,8 @@ func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) stri
 	switch {
 	case !there && f.HasPresence(), f.IsList() && v.List().Len() == 0, f.IsMap() && v.Map().Len() == 0:
 		return "none"
+	case slices.Contains(comparedCredentials, f.FullName()):
+		return "(redacted)"
 	case f.IsList():
 		var all []string
 		for i := range v.List().Len() {

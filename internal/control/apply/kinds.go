@@ -171,6 +171,13 @@ var kinds = []kind{
 		read:       (*State).readFloatingIPs,
 		write:      writeFloatingIP,
 	},
+	{
+		record:     catalog.KindNotifier,
+		request:    &argonv1.CreateNotifierRequest{},
+		changeable: []string{"spec", "secret"},
+		read:       (*State).readNotifiers,
+		write:      writeNotifier,
+	},
 }
 
 // Kinds lists the names of the document kinds in dependency order.

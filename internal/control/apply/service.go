@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/notifierops"
 	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
@@ -39,6 +40,7 @@ type Service struct {
 	Machines    machineops.Machines
 	Apps        appops.Apps
 	Shares      shareops.Shares
+	Notifiers   notifierops.Notifiers
 	Stores      storeops.Stores
 	Firewall    networkops.Firewall
 	FloatingIPs networkops.FloatingIPs
@@ -57,6 +59,7 @@ func NewService(p *ops.Parts, freezer *volumeops.Freezer, call CallFunc) Service
 		Machines:    machineops.Machines{Parts: p, Freezer: freezer},
 		Apps:        appops.Apps{Parts: p},
 		Shares:      shareops.Shares{Parts: p},
+		Notifiers:   notifierops.Notifiers{Parts: p},
 		Stores:      storeops.Stores{Parts: p},
 		Firewall:    networkops.Firewall{Parts: p},
 		FloatingIPs: networkops.FloatingIPs{Parts: p},
