@@ -27,9 +27,11 @@ import (
 func TestAuthorize(t *testing.T) {
 	w := newFixture(t)
 	admin, nobody := ops.Caller{Kind: ops.Admin}, ops.Caller{}
-	client := ops.Caller{Kind: ops.Client, ID: "alice"}
+	w.addClient("7", "alice")
+	w.addClient("8", "prometheus")
+	client := ops.Caller{Kind: ops.Client, ID: "alice", Serial: "7"}
 	server := ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}
-	monitor := ops.Caller{Kind: ops.Monitor, ID: "prometheus"}
+	monitor := ops.Caller{Kind: ops.Monitor, ID: "prometheus", Serial: "8"}
 	removed, replaced := ops.Caller{Kind: ops.Server, ID: "Z", Serial: "1"}, ops.Caller{Kind: ops.Server, ID: "B", Serial: "2"}
 	api := New(w.local, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {

@@ -84,25 +84,16 @@ func TestRevokedClient(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, "[LIST client]")
 }
 
-// Older versions did not record client certificates in the catalog. A certificate that such a
-// version issued is listed after its first use, and can then be revoked.
+// Only the record says whose certificate it is, so a certificate without one has no rights.
 func TestUnrecordedClient(t *testing.T) {
-	w := newFixture(t)
-	old := w.asClient("9", "dave")
-	status := func() error {
-		_, err := old.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
-		return err
-	}
-	w.must(status())
-	list, err := w.cluster.ListClients(t.Context(), connect.NewRequest(&argonv1.ListClientsRequest{}))
-	w.must(err)
-	if c := list.Msg.GetClients(); len(c) != 1 || c[0].GetClient() != "dave" || c[0].GetSerial() != "9" {
-		t.Errorf("unexpected client list: %v", c)
-	}
-	_, err = w.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "dave"}))
-	w.must(err)
-	w.must(w.view.Sync(t.Context()))
-	wantError(t, status(), connect.CodePermissionDenied, "revoked")
+	_, err := call(t, newFixture(t).asClient("9", "dave").cluster.Status, &argonv1.StatusRequest{})
+	wantError(t, err, connect.CodePermissionDenied, "revoked")
+}
+
+// addClient records a certificate that has no user.
+func (w *fixture) addClient(serial, name string) {
+	w.t.Helper()
+	w.must(w.store.Clients.Create(w.t.Context(), &argonv1.ClientCertificate{Serial: serial, Client: name, Expires: timestamppb.New(time.Now().Add(time.Hour))}))
 }
 
 func TestCertificateWarnings(t *testing.T) {

@@ -193,7 +193,7 @@ func freeVNI(st *catalog.State) (uint32, error) {
 
 // NetworkView returns the API view of a network.
 func NetworkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
-	v := &argonv1.NetworkView{Network: n, Interfaces: uint32(len(members(st, n)))}
+	v := &argonv1.NetworkView{Network: n, Interfaces: uint32(len(ownMembers(st, n)))}
 	if o := n.GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
 		v.Warnings = []string{unencryptedWarning}
 	}
@@ -263,7 +263,7 @@ func (s Networks) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest
 	if n == nil {
 		return nil, ops.NotFound("network", req.GetName())
 	}
-	return &argonv1.GetNetworkResponse{Network: NetworkView(st, n), Members: members(st, n)}, nil
+	return &argonv1.GetNetworkResponse{Network: NetworkView(st, n), Members: ownMembers(st, n)}, nil
 }
 
 // RemoveNetwork deletes the network's record. Servers then tear down their parts of it.

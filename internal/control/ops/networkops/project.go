@@ -94,3 +94,8 @@ func anonymized[R interface {
 	r.GetMeta().Name = hiddenName
 	return r
 }
+
+// ownMembers is like members, but omits the NICs of other projects.
+func ownMembers(st *catalog.State, n *argonv1.Network) []*argonv1.NetworkMember {
+	return slices.DeleteFunc(members(st, n), func(m *argonv1.NetworkMember) bool { return m.GetMachine() == hiddenName })
+}

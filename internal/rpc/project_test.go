@@ -1,0 +1,215 @@
+package rpc
+
+import (
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+const (
+	netboot = `"model": {"boot": "BOOT_FROM_NETWORK"}`
+	// newMachine and newApp take a name, and more fields of the spec with a leading comma.
+	newMachine = `{"name": %q, "stopped": true, "diskBytes": 1048576, "spec": {` + netboot + `%s}}`
+	newApp     = `{"name": %q, "spec": {"instances": 1, "template": {"container": {"imageId": "app"}%s}}}`
+)
+
+// addCanaries fills a project with objects whose names start with "canary". It returns their IDs by
+// kind.
+func (w *tenants) addCanaries(project string) map[string]string {
+	root := w.root.in(project)
+	ids := map[string]string{"image": catalog.NewID()}
+	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: ids["image"], Name: "canary", Project: record.ProjectKey(project)}, SourceFormat: string(image.App)}))
+	ids["network"] = root.ok("CreateNetwork", `{"name": "canary", "spec": {"overlay": {"subnets": ["10.200.0.0/24"]}}}`).get("id")
+	ids["machine"] = root.ok("CreateMachine", newMachine, "canary", `, "ports": [{"clusterPort": 8080, "guestPort": 80}], "networks": [{"networkId": "canary", "mac": "02:00:00:00:00:01"}]`).get("id")
+	ids["volume"] = root.ok("CreateVolume", `{"name": "canary-data", "sizeBytes": 1048576}`).get("id")
+	ids["secret"] = root.ok("SetSecret", `{"name": "canary", "value": "c2VjcmV0"}`).get("id")
+	ids["app"] = root.ok("CreateApp", newApp, "canary-app", "").get("id")
+	root.ok("CreateSnapshot", `{"volume": "canary-data", "name": "canary"}`)
+	root.ok("CreateFirewallRule", `{"name": "canary", "spec": {"networkId": "canary", "action": 1}}`)
+	w.must(w.store.Events.Append(w.t.Context(), record.MachineEvent(w.view.State().Machines.Get(ids["machine"]), argonv1.Severity_SEVERITY_INFO, "machine-started", "started")))
+	return ids
+}
+
+// TestProjectsLeakNothing calls every RPC with the names and IDs of another project's objects. Each
+// response must be the same as for an object that does not exist.
+func TestProjectsLeakNothing(t *testing.T) {
+	for own, other := range map[string]string{"shop": "default", "default": "lab"} {
+		t.Run(own, func(t *testing.T) {
+			w := newTenants(t)
+			ids, spy := w.addCanaries(other), w.member("spy", authz.Admin, own)
+			keys := slices.AppendSeq([]string{"canary", "canary-app", "canary-data", other + "/canary"}, maps.Values(ids))
+			for procedure := range procedures() {
+				if name := path.Base(procedure); takesProject(permissionOf(procedure)) && name != "CreateNetwork" { // A name is all that a new network needs.
+					probe := func(caller actor, key string) string {
+						res, err := caller.try(name, "%s", requestNaming(methodOf(procedure).Input(), key))
+						return fmt.Sprint(res, err)
+					}
+					for _, caller := range []actor{spy, spy.in(""), spy.in(other)} {
+						if got := probe(caller, ""); strings.Contains(got, "canary") {
+							t.Errorf("%s leaks: %s", name, got)
+						}
+					}
+					for _, key := range keys {
+						absent := key[:len(key)-2] + "00"
+						if input := methodOf(procedure).Input(); name == "WatchEvents" || requestNaming(input, key) == requestNaming(input, absent) {
+							break
+						}
+						if got, want := probe(spy, key), strings.ReplaceAll(probe(spy, absent), absent, key); got != want {
+							t.Errorf("%s of %s:\ngot  %s\nwant %s", name, key, got, want)
+						}
+					}
+				}
+			}
+			if owner := w.member("owner", authz.Viewer, other); !owner.ok("WatchCluster", "{}").has("canary") || !owner.ok("ListEvents", "{}").has("canary") {
+				t.Error("a member of the project does not see its objects")
+			}
+		})
+	}
+}
+
+// requestNaming returns a request in which every field that names an object is set to key.
+func requestNaming(input protoreflect.MessageDescriptor, key string) string {
+	var fields []string
+	for _, name := range []protoreflect.Name{"name", "name_prefix", "volume", "machine", "network", "from", "bookmark"} {
+		switch f := input.Fields().ByName(name); {
+		case f != nil && f.Kind() == protoreflect.StringKind:
+			fields = append(fields, fmt.Sprintf("%q: %q", name, key))
+		case f != nil && f.Kind() == protoreflect.BoolKind:
+			fields = append(fields, fmt.Sprintf("%q: true", name))
+		}
+	}
+	return "{" + strings.Join(fields, ", ") + "}"
+}
+
+func TestOtherProjectsCannotBeAttached(t *testing.T) {
+	w := newTenants(t)
+	ids, shop := w.addCanaries("default"), w.root.in("shop") // Not even a cluster admin can cross projects.
+	shop.ok("CreateMachine", newMachine, "web", `, "networks": [{"networkId": "default"}]`)
+	for _, c := range []struct{ kind, name, rpc, body string }{
+		{"volume", "canary-data", "CreateMachine", `{"name": "x", "spec": {"volumeIds": [%q]}}`},
+		{"volume", "canary-data", "SetMachine", `{"name": "web", "attach": [%q]}`},
+		{"volume", "canary-data", "CreateVolume", `{"name": "x", "snapshotVolume": %q, "snapshot": "canary"}`},
+		{"image", "canary", "CreateMachine", `{"name": "x", "image": %q}`},
+		{"image", "canary", "CreateVolume", `{"name": "x", "image": %q}`},
+		{"image", "canary", "SetMachine", `{"name": "web", "insertCd": %q}`},
+		{"image", "canary", "CreateApp", `{"name": "x", "spec": {"template": {"container": {"imageId": %q}}}}`},
+		{"secret", "canary", "CreateApp", `{"name": "x", "spec": {"template": {"container": {"imageId": "app", "secrets": [{"name": %q}]}}}}`},
+		{"network", "canary", "CreateApp", fmt.Sprintf(newApp, "x", `, "networks": [{"networkId": %q}]`)},
+		{"network", "canary", "CreateMachine", fmt.Sprintf(newMachine, "x", `, "networks": [{"networkId": %q}]`)},
+		{"network", "canary", "SetMachine", `{"name": "web", "joinNetworks": [{"networkId": %q}]}`},
+		{"network", "canary", "CreateFirewallRule", `{"name": "x", "spec": {"networkId": %q, "action": 1}}`},
+		{"machine", "canary", "CreateFirewallRule", `{"name": "x", "spec": {"networkId": "default", "action": 1, "from": [{"machineId": %q}]}}`},
+	} {
+		shop.fails("not_found", c.rpc, c.body, c.name)
+		shop.fails("not_found", c.rpc, c.body, ids[c.kind])
+	}
+	// Ports, MAC addresses and subnets are unique across projects, even between namesakes.
+	shop.fails("by another project", "CreateMachine", newMachine, "canary", `, "ports": [{"clusterPort": 8080, "guestPort": 80}]`)
+	shop.fails("another project has", "CreateMachine", newMachine, "canary", `, "networks": [{"mac": "02:00:00:00:00:01"}]`)
+	shop.fails("of another project", "CreateNetwork", `{"name": "x", "spec": {"overlay": {"subnets": ["10.200.0.0/24"]}}}`)
+	shop.ok("CreateMachine", newMachine, "canary", "")
+}
+
+func TestQuotas(t *testing.T) {
+	w := newTenants(t)
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": [1], "quota": {"cpus": 3, "memoryBytes": 2147483648, "storageBytes": 6291456}}}`)
+	editor := w.member("editor", authz.Editor, "shop")
+	editor.ok("CreateMachine", newMachine, "web", `, "cpus": 2`)
+	editor.fails("vCPU quota exceeded: 2 requested, 2 of 3 in use", "CreateMachine", newMachine, "x", `, "cpus": 2`)
+	editor.fails("memory quota", "SetMachine", `{"name": "web", "spec": {"memoryBytes": 3221225472}}`)
+	editor.fails("vCPU quota", "CreateApp", `{"name": "x", "spec": {"instances": 2, "template": {"container": {"imageId": "app"}}}}`)
+	editor.fails("storage quota", "CreateApp", `{"name": "x", "spec": {"instances": 1, "volumes": [{"name": "x", "path": "/x"}], "template": {"container": {"imageId": "app"}}}}`)
+	editor.fails("storage quota", "ImportImage", `{"header": {"name": "x", "sizeBytes": 1073741824}}`)
+
+	var racing sync.WaitGroup
+	var created atomic.Int32
+	for i := range 12 {
+		racing.Go(func() {
+			if _, err := editor.try("CreateVolume", `{"name": "v%d", "sizeBytes": 1048576}`, i); err == nil {
+				created.Add(1)
+			}
+		})
+	}
+	if racing.Wait(); created.Load() != 5 {
+		t.Errorf("%d concurrent calls shared the last 5 MiB", created.Load())
+	}
+	editor.fails("storage quota", "ResizeVolume", `{"name": "web", "sizeBytes": 2097152}`)
+	editor.fails("storage quota", "CreateSnapshot", `{"volume": "web", "name": "x"}`)
+
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"cpus": 0}}}`)
+	editor.ok("SetMachine", `{"name": "web", "spec": {"cpus": 1}}`) // A project over its quota can shrink.
+}
+
+func TestHostAccess(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Admin, "shop")
+	for _, c := range []struct{ feature, rpc, body string }{
+		{"LOW_PORTS", "CreateApp", fmt.Sprintf(newApp, "a", `, "ports": [{"clusterPort": 443, "guestPort": 443}]`)},
+		{"CAPABILITIES", "CreateApp", `{"name": "b", "spec": {"template": {"container": {"imageId": "app", "capabilities": ["NET_ADMIN"]}}}}`},
+		{"EMULATION", "CreateMachine", fmt.Sprintf(newMachine, "c", "")},
+	} {
+		editor.fails("not allowed in project shop", c.rpc, "%s", c.body)
+		w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_%s"]}}`, c.feature)
+		editor.ok(c.rpc, "%s", c.body)
+	}
+	w.root.ok("SetProject", `{"name": "shop", "updateMask": "hostAccess"}`)
+	editor.fails("without emulation", "StartMachine", `{"name": "c"}`)
+	w.changeServer("B", func(s *argonv1.Server) { s.Acceleration = argonv1.Acceleration_ACCELERATION_KVM })
+	editor.fails("needs emulation", "CreateMachine", newMachine, "d", `, "acceleration": "ACCELERATION_TCG"`)
+	editor.ok("StartMachine", `{"name": "c"}`)
+
+	const adminOnly = "only a cluster admin"
+	editor.fails(adminOnly, "CreateNetwork", `{"name": "x", "spec": {"bridged": {"bridge": "br0"}}}`)
+	editor.fails(adminOnly, "CreateNetwork", `{"name": "x", "spec": {"overlay": {"subnets": ["192.0.2.0/24"]}}}`)
+	editor.fails(adminOnly, "CreateVolume", `{"name": "x", "image": "app", "trust": true}`)
+	editor.fails(adminOnly, "CreateApp", `{"name": "x", "spec": {"template": {"container": {"bus": true}}}}`)
+	editor.ok("CreateNetwork", `{"name": "x"}`)
+}
+
+func TestSharedBridgedNetwork(t *testing.T) {
+	w := newTenants(t)
+	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
+	const nic = `, "networks": [{"networkId": "lan"}]`
+	w.root.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged": {"bridge": "br0"}}}`)
+	w.root.ok("CreateMachine", newMachine, "canary", nic)
+	editor := w.member("editor", authz.Editor, "shop")
+	editor.fails("not_found", "CreateMachine", newMachine, "a", nic)
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": [1], "quota": {"ips": 1}}}`)
+	editor.ok("CreateMachine", newMachine, "a", nic)
+	editor.fails("IP quota", "CreateMachine", newMachine, "b", nic)
+	if res := editor.ok("GetNetwork", `{"name": "lan"}`); res.has("canary") || strings.Count(string(res), `"mac"`) != 1 {
+		t.Errorf("the network lists another project's machine: %s", res)
+	}
+	editor.fails("not_found", "RemoveNetwork", `{"name": "lan"}`)
+	w.root.fails("shared with other projects", "RemoveNetwork", `{"name": "lan"}`)
+	w.root.fails("still has workloads", "SetProject", `{"name": "shop", "updateMask": "networkIds"}`)
+}
+
+func TestRemovedProjectLeavesNothingToItsNamesake(t *testing.T) {
+	w := newTenants(t)
+	former := w.member("former", authz.Admin, "shop")
+	former.ok("SetSecret", `{"name": "canary", "value": "c2VjcmV0"}`)
+	w.root.fails("not empty: remove image app; secret canary", "RemoveProject", `{"name": "shop"}`)
+	former.ok("RemoveSecret", `{"name": "canary"}`)
+	former.ok("RemoveImage", `{"name": "app"}`)
+	w.root.ok("RemoveProject", `{"name": "shop"}`)
+	w.root.in("shop").fails(`project "shop" does not exist`, "ListMachines", "{}")
+	w.root.ok("CreateProject", `{"name": "shop"}`)
+	former.fails("has no role", "ListMachines", "{}")
+	if res := w.member("next", authz.Admin, "shop").ok("ListEvents", `{"kind": "audit"}`); res.has("canary") {
+		t.Errorf("the new project reads the old audit log: %s", res)
+	}
+}
