@@ -15,14 +15,15 @@ import (
 // paginated and separate from the events.
 func TestAudit(t *testing.T) {
 	w, ctx := newFixture(t), t.Context()
+	w.addClient("1", "alice")
 	alice := w.asClient("1", "alice")
 	w.must(w.store.Machines.Create(ctx, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
 	console := alice.machines.Console(ctx)
 	w.must(console.Send(&argonv1.ConsoleRequest{Name: "web"}))
 	_, err := console.Receive()
 	w.must(err)
-	w.must(console.CloseRequest())
-	w.must(console.CloseResponse())
+	defer console.CloseResponse()
+	defer console.CloseRequest()
 	_, err = alice.machines.RemoveMachine(ctx, connect.NewRequest(&argonv1.RemoveMachineRequest{Name: "db\n"}))
 	wantError(t, err, connect.CodeNotFound, "db")
 

@@ -158,7 +158,7 @@ func TestAnonymousCallers(t *testing.T) {
 	}
 	all["/vnc"], all["/nothing"] = "", ""
 	for procedure, contentType := range all {
-		if procedure == argonv1connect.ClusterServiceAdmitProcedure || procedure == argonv1connect.ClusterServiceRenewCertificateProcedure {
+		if allowsAnonymous(procedure) { // testdata/roles.txt lists these.
 			continue
 		}
 		never, end := io.Pipe()
@@ -190,9 +190,9 @@ func TestAdmissionIsBounded(t *testing.T) {
 	wantCode(t, err, connect.CodeResourceExhausted, "")
 	machines := argonv1connect.NewMachineServiceClient(s.Client(), s.URL)
 	_, err = call(t, machines.ListMachines, &argonv1.ListMachinesRequest{})
-	wantError(t, err, connect.CodeUnauthenticated, "[CREATE client]")
+	wantError(t, err, connect.CodeUnauthenticated, "[LOG_IN session]")
 	console := machines.Console(t.Context())
 	_ = console.Send(&argonv1.ConsoleRequest{Name: "m"})
 	_, err = console.Receive()
-	wantError(t, err, connect.CodeUnauthenticated, "[CREATE client]")
+	wantError(t, err, connect.CodeUnauthenticated, "[LOG_IN session]")
 }

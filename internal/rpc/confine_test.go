@@ -85,7 +85,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && name != "FetchSecretKey" && name != "CheckXenBoot" {
 			continue
 		}
-		want := wantForwarded || name == "BackupCluster"
+		want := wantForwarded || name == "BackupCluster" || allowsAnonymous(procedure)
 		if err := api.authorize(ops.WithCaller(t.Context(), serverB), procedure); (err == nil) != want {
 			t.Errorf("%s called by a confined server: error %v, want allowed = %v", name, err, want)
 		}

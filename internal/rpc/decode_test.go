@@ -11,15 +11,14 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 )
 
-// An overly complex request must be rejected before it is decoded. Anyone can send such a request,
-// because the Admit RPC needs no certificate, and its request is decoded before the join token is
-// checked.
+// An overly complex request must be rejected before it is decoded. Any authenticated caller can send
+// one, because a request is decoded before the caller's role is checked.
 func TestComplexRequestIsRefusedBeforeDecoding(t *testing.T) {
 	body := `{"unknown":[` + strings.Repeat("{},", int(protolimit.Default)) + `{}]}`
-	req := httptest.NewRequest(http.MethodPost, argonv1connect.ClusterServiceAdmitProcedure, strings.NewReader(body))
+	req := httptest.NewRequest(http.MethodPost, argonv1connect.ClusterServiceStatusProcedure, strings.NewReader(body))
 	req.Header.Set("Content-Type", "application/json")
 	res := httptest.NewRecorder()
-	New(&fakeLocal{}, slog.New(slog.DiscardHandler)).Handler().ServeHTTP(res, req)
+	ForSocket(New(&fakeLocal{}, slog.New(slog.DiscardHandler)).Handler()).ServeHTTP(res, req)
 	if !strings.Contains(res.Body.String(), "too complex") {
 		t.Errorf("got status %d and body %s, want a refusal of the request's complexity", res.Code, res.Body)
 	}

@@ -110,6 +110,7 @@ func TestSecretsAreMarked(t *testing.T) {
 		"public_key":         "published by every server",
 		"secret_key_id":      "identifies a key", "key_id": "identifies a key",
 		"next_secret_key_id": "identifies a key", "former_secret_key_id": "identifies a key", "forgotten_secret_key_ids": "identify keys",
+		"certificate_names": "public", "certificate_issuer": "public", "certificate_problem": "an error message", "credential": "identifies a credential",
 	}
 	secret := regexp.MustCompile(`secret|passw|token|hash|key|user_data|private|credential|certificate|network_config`)
 	var records []protoreflect.MessageDescriptor
@@ -117,7 +118,7 @@ func TestSecretsAreMarked(t *testing.T) {
 		argonv1.File_argon_v1_checkpoint_proto, argonv1.File_argon_v1_cluster_proto, argonv1.File_argon_v1_event_proto,
 		argonv1.File_argon_v1_image_proto, argonv1.File_argon_v1_machine_proto, argonv1.File_argon_v1_server_proto, argonv1.File_argon_v1_volume_proto,
 		argonv1.File_argon_v1_network_proto, argonv1.File_argon_v1_floating_ip_proto, argonv1.File_argon_v1_firewall_proto,
-		argonv1.File_argon_v1_app_proto, argonv1.File_argon_v1_secret_proto,
+		argonv1.File_argon_v1_app_proto, argonv1.File_argon_v1_secret_proto, argonv1.File_argon_v1_access_proto,
 	} {
 		for i := range file.Messages().Len() {
 			records = append(records, file.Messages().Get(i))

@@ -98,6 +98,9 @@ func TestOperationsDoNotImportTransport(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, spec := range file.Imports {
+			if strings.Contains(name, "/taskops/") && strings.HasSuffix(spec.Path.Value, `/argonv1connect"`) {
+				continue // A task records the name of its procedure.
+			}
 			if path := spec.Path.Value; strings.Contains(path, "connect") || strings.HasPrefix(path, `"net/http`) {
 				t.Errorf("%s imports %s", name, path)
 			}

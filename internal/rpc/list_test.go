@@ -25,7 +25,8 @@ func TestEveryListIsPaginated(t *testing.T) {
 		for i := range d.Services().Len() {
 			for j := range d.Services().Get(i).Methods().Len() {
 				m := d.Services().Get(i).Methods().Get(j)
-				if !strings.HasPrefix(string(m.Name()), "List") {
+				// Migration targets and usage are rankings, which have no stable order to page through.
+				if !strings.HasPrefix(string(m.Name()), "List") || m.Name() == "ListMigrationTargets" || m.Name() == "ListUsage" {
 					continue
 				}
 				lists++

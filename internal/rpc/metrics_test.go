@@ -17,6 +17,8 @@ import (
 func TestMetricsAndProfileAccess(t *testing.T) {
 	w := newFixture(t)
 	w.must(w.store.Clients.Create(t.Context(), &argonv1.ClientCertificate{Serial: "7", Client: "old", MetricsOnly: true, Revoked: timestamppb.Now()}))
+	w.addClient("5", "alice")
+	w.addClient("6", "prometheus")
 	w.must(w.view.Sync(t.Context()))
 	h := New(w.local, w.parts.Log).Handler()
 	for _, c := range []struct {
@@ -28,7 +30,7 @@ func TestMetricsAndProfileAccess(t *testing.T) {
 		{ops.Caller{Kind: ops.Monitor, ID: "prometheus", Serial: "6"}, http.StatusOK, http.StatusForbidden},
 		{ops.Caller{Kind: ops.Monitor, ID: "old", Serial: "7"}, http.StatusForbidden, http.StatusForbidden},
 		{ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}, http.StatusOK, http.StatusForbidden},
-		{ops.Caller{}, http.StatusUnauthorized, http.StatusForbidden},
+		{ops.Caller{}, http.StatusUnauthorized, http.StatusUnauthorized},
 	} {
 		for path, want := range map[string]int{metricsPath: c.metrics, "/debug/pprof/": c.profiles, "/debug/pprof/goroutine": c.profiles, "/debug/pprof/symbol": c.profiles} {
 			r := httptest.NewRequestWithContext(ops.WithCaller(t.Context(), c.caller), http.MethodGet, path, nil)

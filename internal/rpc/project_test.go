@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	netboot = `"model": {"boot": "BOOT_FROM_NETWORK"}`
+	netboot = `"model": {"boot": "BOOT_FROM_NETWORK"}, "bootUrl": "http://192.0.2.1/boot"`
 	// newMachine and newApp take a name, and more fields of the spec with a leading comma.
 	newMachine = `{"name": %q, "stopped": true, "diskBytes": 1048576, "spec": {` + netboot + `%s}}`
 	newApp     = `{"name": %q, "spec": {"instances": 1, "template": {"container": {"imageId": "app"}%s}}}`

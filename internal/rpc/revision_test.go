@@ -19,7 +19,10 @@ import (
 func TestChangesHaveRevisions(t *testing.T) {
 	// These RPCs need no revision field, because they either have no catalog record of their own or
 	// act on an immutable record.
-	without := map[string]bool{"SetCluster": true, "RemoveSnapshot": true, "RemoveShareSnapshot": true, "SetServer": true}
+	without := map[string]bool{
+		"SetCluster": true, "RemoveSnapshot": true, "RemoveShareSnapshot": true, "SetServer": true,
+		"SetIdentityProvider": true, "SetConsoleCertificate": true, "RemoveCredential": true, "SetPassword": true, "SetTotp": true,
+	}
 	found := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(d protoreflect.FileDescriptor) bool {
 		for i := range d.Services().Len() {

@@ -56,6 +56,8 @@ var longTier = []string{
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
 	// These tests wait for several sampling or notification intervals.
 	"TestUsageHistory", "TestNotifications",
+	// This test starts its own cluster with a confined server.
+	"TestProjects",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover",
 }

@@ -8,9 +8,8 @@ import (
 )
 
 func TestEveryCatalogKindIsDescribed(t *testing.T) {
-	// Checkpoints are exempt from needing a descriptor. A checkpoint is captured data rather than
-	// configuration, and no document refers to one.
-	described := []string{catalog.KindCheckpoint}
+	// These kinds are not configuration, and no document refers to them.
+	described := []string{catalog.KindCheckpoint, catalog.KindCredential, catalog.KindTask}
 	for _, k := range slices.Concat(kinds, referencedKinds) {
 		described = append(described, k.record)
 	}

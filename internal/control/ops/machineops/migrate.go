@@ -115,10 +115,10 @@ func (s Machines) ListMigrationTargets(ctx context.Context, req *argonv1.ListMig
 		return nil, err
 	}
 	m, ok := ops.ByName(&st.Machines, req.GetName())
-	if !ok || record.IsContainer(m) {
+	if !ok {
 		return nil, ops.NotFound("machine", req.GetName())
 	}
-	if err := checkMigratable(st, m); err != nil {
+	if err := cmp.Or(rejectInstance(m), checkMigratable(st, m)); err != nil {
 		return nil, err
 	}
 	preferred, _ := migrationTarget(st, m, "") // If no server fits, the obstacles give the reasons.
