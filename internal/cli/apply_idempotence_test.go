@@ -42,6 +42,9 @@ var baseDocuments = map[string][]string{
 		`spec: {job: {schedule: "0 3 * * *"}, template: {container: {imageId: app}}}`,
 		`spec: {template: {container: {bus: true}}}`,
 	},
+	"project":     {`spec: {}`},
+	"group":       {`spec: {}`},
+	"user":        {`spec: {}`},
 	"firewall":    {`spec: {networkId: default, action: allow}`},
 	"floating-ip": {`spec: {networkId: office, ips: [192.0.2.7], to: {machineId: target}}`},
 }
@@ -60,6 +63,7 @@ var minimalMessages = map[protoreflect.Name]string{
 	"PortRange":        `{first: 1}`,
 	"AppVolume":        `{name: new, path: /data}`,
 	"PublishedPort":    `{clusterPort: 8080, guestPort: 80}`,
+	"RoleBinding":      `{role: viewer, project: default}`,
 	"SecretRef":        `{name: key}`,
 	"ShareGrant":       `{cidr: 192.0.2.0/24}`,
 	"ShareMount":       `{name: files, path: /files}`,
@@ -127,6 +131,13 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"SecretRef.path":                      {`/etc//key`},
 	"ShareSpec.store":                     {`mirror`},
 	"Storage.store":                       {`mirror`},
+	"ProjectSpec.network_ids":             {`[office]`},
+	"RoleBinding.project":                 {`default`},
+	"UserSpec.roles":                      {`[{role: viewer, cluster: true}]`},
+	// TestAccessCommands covers these fields, which depend on other fields or documents.
+	"RoleBinding.cluster":        nil,
+	"UserSpec.groups":            nil,
+	"CreateUserRequest.password": nil,
 	// These fields need an encryption key or a certificate. TestNotifier applies them.
 	"CreateNotifierRequest.secret": nil,
 	"NotifierSpec.smtp_user":       nil,

@@ -51,25 +51,25 @@ func TestProjectsLeakNothing(t *testing.T) {
 			w := newTenants(t)
 			ids, spy := w.addCanaries(other), w.member("spy", authz.Admin, own)
 			keys := slices.AppendSeq([]string{"canary", "canary-app", "canary-data", other + "/canary"}, maps.Values(ids))
-			for procedure := range procedures() {
-				if name := path.Base(procedure); takesProject(permissionOf(procedure)) && name != "CreateNetwork" { // A name is all that a new network needs.
-					probe := func(caller actor, key string) string {
-						res, err := caller.try(name, "%s", requestNaming(methodOf(procedure).Input(), key))
-						return fmt.Sprint(res, err)
-					}
-					for _, caller := range []actor{spy, spy.in(""), spy.in(other)} {
-						if got := probe(caller, ""); strings.Contains(got, "canary") {
-							t.Errorf("%s leaks: %s", name, got)
-						}
-					}
-					for _, key := range keys {
-						absent := key[:len(key)-2] + "00"
-						if input := methodOf(procedure).Input(); name == "WatchEvents" || requestNaming(input, key) == requestNaming(input, absent) {
-							break
-						}
-						if got, want := probe(spy, key), strings.ReplaceAll(probe(spy, absent), absent, key); got != want {
-							t.Errorf("%s of %s:\ngot  %s\nwant %s", name, key, got, want)
-						}
+			probe := func(caller actor, procedure, key string) string {
+				res, err := caller.try(path.Base(procedure), "%s", requestNaming(methodOf(procedure).Input(), key))
+				return fmt.Sprint(res, err)
+			}
+			all := slices.DeleteFunc(slices.Sorted(maps.Keys(procedures())), func(p string) bool { return !takesProject(permissionOf(p)) })
+			for _, procedure := range all {
+				if got := probe(spy, procedure, "") + probe(spy.in(""), procedure, "") + probe(spy.in(other), procedure, ""); strings.Contains(got, "canary") {
+					t.Errorf("%s leaks: %s", procedure, got)
+				}
+			}
+			for _, procedure := range all {
+				// A name alone creates a network, and the cursor of an event stream changes with every call.
+				if name := path.Base(procedure); name == "CreateNetwork" || name == "WatchEvents" || requestNaming(methodOf(procedure).Input(), "") == "{}" {
+					continue
+				}
+				for _, key := range keys {
+					absent := key[:len(key)-3] + "000"
+					if got, want := probe(spy, procedure, key), strings.ReplaceAll(probe(spy, procedure, absent), absent, key); got != want {
+						t.Errorf("%s of %s:\ngot  %s\nwant %s", procedure, key, got, want)
 					}
 				}
 			}

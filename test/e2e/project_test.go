@@ -63,7 +63,7 @@ func TestProjects(t *testing.T) {
 		word := filepath.Join(t.TempDir(), "word")
 		must(t, os.WriteFile(word, []byte(project), 0o600))
 		argon("secret", "set", "word", "--file", word)
-		argon("app", "run", "web", "--image", shell, "--memory", "64MiB", "--singleton", "--env-secret", "WORD=word", "--volume", "data:/data",
+		argon("app", "run", "web", shell, "--memory", "64MiB", "--singleton", "--env-secret", "WORD=word", "--volume", "data:/data",
 			"--", "sh", "-c", "echo $WORD | tee -a /data/words; exec sleep 1000")
 		got := strings.Fields(argon("app", "exec", "web", "--", "sh", "-c",
 			`cat /data/words; ip -4 -o addr | grep -o '10\.[0-9.]*' | head -1; cat `+services.Dir+`/ca.pem | md5sum | cut -c1-32`))

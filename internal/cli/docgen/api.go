@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // readSchema reads a FileDescriptorSet and returns Argon's own files: first the public API, then
@@ -98,7 +99,18 @@ func permission(m protoreflect.MethodDescriptor) string {
 		_, name, _ := strings.Cut(value.String(), "_")
 		return strings.ToLower(strings.ReplaceAll(name, "_", " "))
 	}
-	return fmt.Sprintf("%s: %s (%s)", p.GetResource(), words(p.GetVerb()), words(p.GetAudience()))
+	who, role := words(p.GetAudience()), record.FormatEnum(p.GetRole())
+	switch p.GetScope() {
+	case argonv1.AccessScope_ACCESS_SCOPE_PROJECT:
+		who = "project " + role
+	case argonv1.AccessScope_ACCESS_SCOPE_CLUSTER, argonv1.AccessScope_ACCESS_SCOPE_HOST:
+		who = "cluster " + role
+	case argonv1.AccessScope_ACCESS_SCOPE_ANY_PROJECT:
+		who = role + ", filtered by project"
+	case argonv1.AccessScope_ACCESS_SCOPE_SELF:
+		who = "own account, or cluster admin"
+	}
+	return fmt.Sprintf("%s: %s (%s)", p.GetResource(), words(p.GetVerb()), who)
 }
 
 // writeTypes writes the documentation for each message and its nested types, followed by the

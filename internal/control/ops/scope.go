@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // VoterNames returns the names of the voters, as in "s1, s2 or s3".
@@ -31,12 +32,14 @@ type Scope struct {
 	ConfinedTo string
 	// Tenant is set if the caller has roles only in projects, and none for the whole cluster.
 	Tenant bool
+	rights authz.Rights
 }
 
 // CallerScope returns the set of objects that the caller is allowed to see. If the caller is a
 // server that was removed during the call, it is treated as a confined server.
 func CallerScope(ctx context.Context, st *catalog.State) Scope {
-	scope := Scope{State: st, Tenant: RightsOf(ctx, st).Cluster == authz.None}
+	rights := RightsOf(ctx, st)
+	scope := Scope{State: st, Tenant: rights.Cluster == authz.None, rights: rights}
 	if from := CallerFrom(ctx).Server(); from != nil {
 		if s := st.Servers.Get(from.ID); s == nil || record.Confined(s) {
 			scope.ConfinedTo = from.ID
@@ -124,6 +127,9 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 			State: res.GetState(), Detail: res.GetDetail(), Version: res.GetVersion(), Servers: res.GetServers(), Server: tenantServer(res.GetServer()),
 			Cluster: &argonv1.Cluster{Id: res.GetCluster().GetId(), Name: res.GetCluster().GetName(), CaCertificatePem: res.GetCluster().GetCaCertificatePem()},
 		})
+		for project := range s.rights.Projects {
+			countProject(res, s.State.In(project))
+		}
 	}
 	if !s.Confined() {
 		return
@@ -170,4 +176,23 @@ func tenantServer(s *argonv1.Server) *argonv1.Server {
 func replace[M proto.Message](dst, src M) {
 	proto.Reset(dst)
 	proto.Merge(dst, src)
+}
+
+// countProject adds the workloads and volumes of the selected project to the totals in res.
+func countProject(res *argonv1.StatusResponse, st *catalog.State) {
+	for m := range st.Machines.InProject() {
+		total, running := &res.MachinesTotal, &res.MachinesRunning
+		if record.IsContainer(m) {
+			total, running = &res.InstancesTotal, &res.InstancesRunning
+		}
+		if *total++; record.Running(m) {
+			*running++
+		}
+	}
+	for v := range st.Volumes.InProject() {
+		res.VolumesTotal++
+		if health, _ := driver.For(v).Health(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
+			res.VolumesDegraded++
+		}
+	}
 }
