@@ -55,6 +55,9 @@ func (p *State) readUsers(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Access.ListUsers, &argonv1.ListUsersRequest{})
 	for _, v := range list.GetUsers() {
 		user := v.GetUser()
+		if user.GetOidc() != nil { // An OIDC user could choose a name in order to get the roles in a document.
+			continue
+		}
 		p.add(catalog.KindUser, user.GetMeta(), &argonv1.CreateUserRequest{Name: user.GetMeta().GetName(), Spec: user.GetSpec()})
 	}
 	return err

@@ -15,6 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -35,7 +36,7 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 		return nil, ops.NotFound(req.GetKind(), req.GetName())
 	}
 	page, next, err := ops.Page(req, now.listEntries, func(e listEntry) bool {
-		if req.GetKind() != "" && req.GetKind() != e.kind.name() {
+		if req.GetKind() != "" && req.GetKind() != e.kind.name() || req.GetKind() == "" && now.onlyOnRequest(ops.ProjectFrom(ctx), e) {
 			return false
 		}
 		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name() != catalog.KindVolume || !now.partOfMachine(e.name) && !now.shareVolumes[e.name])
@@ -232,4 +233,14 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 		}
 	}
 	return v.Interface()
+}
+
+// onlyOnRequest reports whether a resource is omitted from the list of all kinds in a project. The
+// cluster-wide resources are listed with the default project, which itself is listed once it has
+// settings.
+func (p *State) onlyOnRequest(project string, e listEntry) bool {
+	if req, ok := p.resources[resource(e.kind.name(), e.name)].(*argonv1.CreateProjectRequest); ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
+		return true
+	}
+	return project != "" && e.kind.clusterWide()
 }
