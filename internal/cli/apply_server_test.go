@@ -166,13 +166,13 @@ func (s *apiServer) reset(keep *catalog.State) {
 		st, txn := s.state(), s.parts.Store.Txn()
 		n := deleteNew(txn, &st.FloatingIPs, &keep.FloatingIPs) + deleteNew(txn, &st.Firewall, &keep.Firewall) +
 			deleteNew(txn, &st.Notifiers, &keep.Notifiers) + deleteNew(txn, &st.Apps, &keep.Apps) + deleteNew(txn, &st.Machines, &keep.Machines) +
-			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks)
-		if n == 0 {
+			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks) + deleteNew(txn, &st.Users, &keep.Users) + deleteNew(txn, &st.Groups, &keep.Groups)
+		// A project can be deleted only once it is empty.
+		if n == 0 && deleteNew(txn, &st.Projects, &keep.Projects) == 0 {
 			return
 		}
 		if err := txn.Commit(s.t.Context()); !errors.Is(err, catalog.ErrConflict) {
 			s.must(err)
-			return
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 // Every command line in the help and the docs must parse.
 func TestExamplesParse(t *testing.T) {
 	walk(testRoot(), func(cmd *cobra.Command) {
-		for line := range strings.Lines(cmd.Example) {
+		for line := range strings.Lines(strings.ReplaceAll(cmd.Example, "\\\n", "")) {
 			check(t, cmd.CommandPath(), line, true)
 		}
 	})

@@ -66,6 +66,9 @@ func TestGetRoundTrip(t *testing.T) {
 				}
 			}
 			a.reset(a.fixtures)
+			if strings.Contains(base, "webhookUrl") {
+				continue // The URL is a credential, and is not exported.
+			}
 			if err := a.applyTwice(exported); err != nil {
 				t.Errorf("%s\ndoes not recreate the resource: %v", exported, err)
 			} else if again := a.argon("", "get", kind, "subject", "-o", "yaml"); again != exported {

@@ -66,7 +66,7 @@ func ProjectSeed(seed []byte, project string) ([]byte, error) {
 	if project == "" {
 		return seed, nil
 	}
-	return hkdf.Key(sha256.New, seed, nil, "argon app CA of project "+project, len(seed))
+	return hkdf.Key(sha256.New, seed, nil, "app CA of project "+project, len(seed))
 }
 
 // Derive computes the CA from its seed.

@@ -19,7 +19,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // NewCommand returns the "argon apply" command.
@@ -35,7 +34,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 Applying the same files again changes nothing.
 
 A document is an API create request with a kind, which is one of
-` + strings.Join(apply.Kinds, ", ") + `.
+` + kindList() + `
 Omitted fields keep their values. All files are checked before any change is
 made, but the server can still refuse a value, such as a size. In a directory,
 the files that end in .yaml or .yml are read.

@@ -34,7 +34,7 @@ func NewGetCommand(sess *session.Session) *cobra.Command {
 		Short: "List resources, or export them as YAML",
 		Long: `Lists resources. With -o yaml, it prints documents that "argon apply" accepts
 unchanged. KIND is "all" or one of
-` + strings.Join(apply.Kinds, ", ") + `.
+` + kindList() + `
 
 Secret values, passwords and cloud-init data are never printed. Environment
 variables and command lines are.`,
@@ -105,4 +105,9 @@ func printResources(w io.Writer, f output.Format, resources []*argonv1.Resource)
 		return output.WriteData(w, f, documents)
 	}
 	return output.PrintList(w, f, resources, columns)
+}
+
+// kindList returns the document kinds for use in help text.
+func kindList() string {
+	return strings.Join(output.Wrap(strings.Join(apply.Kinds, ", ")+".", output.HelpWidth), "\n")
 }

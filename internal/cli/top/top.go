@@ -28,7 +28,7 @@ const (
 func NewCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "top",
-		Short: "Show the CPU, memory, disk and network usage of servers and workloads",
+		Short: "Show the resource usage of servers and workloads",
 		Long: `Lists the servers, and then the running machines and app instances in order of
 CPU usage. Rates are averages over 20 seconds. CPU is the number of busy CPUs
 out of those installed or configured.`,
