@@ -33,7 +33,7 @@ var baseDocuments = map[string][]string{
 		`{image: app-disk, spec: {container: {imageId: app-disk}}}`,
 	},
 	"notifier": {
-		`spec: {webhookUrl: "https://example.com/hook"}`,
+		`spec: {webhookUrl: "https://example.com/hunter2"}`,
 		`spec: {smtpServer: "example.com:25", from: a@example.com, to: [b@example.com]}`,
 	},
 	"app": {

@@ -1,6 +1,7 @@
 package meter
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +26,7 @@ func (w *Meter) Counters(ctx context.Context) (map[string]history.Counters, erro
 		return nil, err
 	}
 	all, st := map[string]history.Counters{}, w.state()
-	server, serverErr := serverCounters(devices)
+	server, serverErr := serverCounters(uplinkTraffic(devices, w.mainNIC()))
 	if serverErr == nil {
 		all[w.serverID] = server
 	}
@@ -56,20 +57,27 @@ func (w *Meter) workloadCounters(id string, u cgroup.Usage, devices map[string]h
 
 // serverCounters returns the counters of the whole host. It skips virtual devices such as bridges and
 // logical volumes, whose I/O the physical devices count too.
-func serverCounters(devices map[string]hostnic.Traffic) (c history.Counters, err error) {
+func serverCounters(uplink hostnic.Traffic) (c history.Counters, err error) {
 	if c.CPUSeconds, c.MemoryBytes, err = readCPUAndMemory(); err != nil {
 		return c, fmt.Errorf("read CPU and memory usage: %w", err)
 	}
 	if c.DiskReadBytes, c.DiskWrittenBytes, err = readDisks(); err != nil {
 		return c, fmt.Errorf("read disk statistics: %w", err)
 	}
+	c.ReceivedBytes, c.SentBytes = uplink.ReceivedBytes, uplink.SentBytes
+	return c, nil
+}
+
+// uplinkTraffic returns the total traffic of the physical NICs. For a server that has none, such as
+// in a network namespace, it returns the traffic of mainNIC.
+func uplinkTraffic(devices map[string]hostnic.Traffic, mainNIC string) (total hostnic.Traffic) {
 	for _, d := range devices {
 		if d.Physical {
-			c.ReceivedBytes += d.ReceivedBytes
-			c.SentBytes += d.SentBytes
+			total.ReceivedBytes += d.ReceivedBytes
+			total.SentBytes += d.SentBytes
 		}
 	}
-	return c, nil
+	return cmp.Or(total, devices[mainNIC])
 }
 
 func readCPUAndMemory() (busySeconds float64, usedBytes uint64, err error) {

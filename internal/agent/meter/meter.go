@@ -105,11 +105,14 @@ func (w *Meter) usage(now time.Time, used map[string]cgroup.Usage, devices map[s
 }
 
 // LinkSpeed returns the speed of the NIC that has the server's address, or 0 if it is unknown.
-func (w *Meter) LinkSpeed() uint64 {
+func (w *Meter) LinkSpeed() uint64 { return hostnic.Speed(w.mainNIC()) }
+
+// mainNIC returns the name of the NIC that has the server's address, or "" if it is unknown.
+func (w *Meter) mainNIC() string {
 	for _, c := range w.state().Servers.Get(w.serverID).GetNics() {
 		if c.GetOwn() {
-			return hostnic.Speed(c.GetName())
+			return c.GetName()
 		}
 	}
-	return 0
+	return ""
 }

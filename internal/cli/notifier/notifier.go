@@ -34,7 +34,7 @@ func createCommand(sess *session.Session) *cobra.Command {
 		Long: `Reports each warning of "argon status" once when it appears, and once when it is
 resolved. Warnings that already exist are reported too.`,
 		Example: `  argon notifier create chat --webhook https://chat.example.com/hooks/TOKEN
-  argon notifier create mail --smtp mail.example.com:587 --smtp-user argon \
+  argon notifier create mail --smtp mail.example.com:587 --smtp-user argon
       --secret-file password.txt --from argon@example.com --to ops@example.com`,
 		Args: command.Takes("NAME"),
 	}
