@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/libdir"
 	"github.com/argon-cluster/argon/internal/share"
 )
 
@@ -46,10 +47,8 @@ func Available() bool {
 
 // pluginDir returns the directory that holds Ganesha's VFS backend, or "" if it is not installed.
 func pluginDir() string {
-	for _, pattern := range []string{"/usr/lib/*/ganesha", "/usr/lib*/ganesha"} {
-		if found, _ := filepath.Glob(pattern + "/libfsalvfs.so"); len(found) > 0 {
-			return filepath.Dir(found[0])
-		}
+	if plugin := libdir.Find("ganesha/libfsalvfs.so"); plugin != "" {
+		return filepath.Dir(plugin)
 	}
 	return ""
 }

@@ -18,13 +18,12 @@ import (
 	"fmt"
 	"log/slog"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/libdir"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
@@ -61,10 +60,7 @@ func Available() bool {
 		}
 	}
 	// Distributions package QEMU's RBD driver separately, as a module.
-	return slices.ContainsFunc([]string{"/usr/lib/*/qemu/block-rbd.so", "/usr/lib*/qemu*/block-rbd.so"}, func(pattern string) bool {
-		found, _ := filepath.Glob(pattern)
-		return len(found) > 0
-	})
+	return libdir.Find("qemu/block-rbd.so") != "" || libdir.Find("qemu-kvm/block-rbd.so") != ""
 }
 
 // Name implements volume.NamedStore.
