@@ -85,7 +85,7 @@ needs-ci:
 
 .PHONY: needs-long
 needs-long: needs-ci
-	@scripts/need.sh $(EMULATOR_NEEDS)
+	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble
 
 .PHONY: needs-ceph
 needs-ceph: ## Install Ceph and nbdkit, the optional baselines for make bench

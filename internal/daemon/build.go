@@ -51,6 +51,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/publish"
+	"github.com/argon-cluster/argon/internal/network/vip"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/rpc/backend"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
@@ -382,7 +383,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 func (s *server) rpcParts(m *memberParts) *ops.Parts {
 	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
-		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, Secrets: m.secrets.Keys(),
+		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
 		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
 		Consoles:  backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		History:   m.history,

@@ -6,15 +6,17 @@ import (
 	"crypto/tls"
 	"errors"
 	"log/slog"
+	"net/http"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
-
-	"github.com/argon-cluster/argon/internal/agent/fence"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/argon-cluster/argon/internal/agent/cephnode"
+	"github.com/argon-cluster/argon/internal/agent/fence"
+	"github.com/argon-cluster/argon/internal/agent/frontend"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/agent/storage"
@@ -177,6 +179,10 @@ type server struct {
 	// enrollment holds the listeners and the server's address. Read the address from here rather
 	// than from Options.Address. Options.Address is empty if Init or Join chose the address.
 	enrollment *enrollment.Enrollment
+	// api serves the API on all of this server's addresses, so that they share the limits on each peer.
+	api *http.Server
+	// consoleCertificates holds the certificates for browsers.
+	consoleCertificates atomic.Pointer[frontend.Selection]
 	// The ready channel is closed once the components of a cluster member (memberParts) are
 	// available. The stopped channel is closed once they have stopped or failed to start.
 	ready, stopped chan struct{}
@@ -203,6 +209,7 @@ func (s *server) run(ctx context.Context) error {
 	stopTasks := service.StartTasks(ctx)
 	defer stopTasks()
 	handler := service.Handler()
+	s.api = s.newAPIServer(handler)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.ballast.Run(ctx) })
 	g.Go(func() error { return serve(ctx, newHTTPServer(rpc.ForSocket(handler), s.Log), admin) })
@@ -211,7 +218,7 @@ func (s *server) run(ctx context.Context) error {
 		case <-s.enrollment.Listening():
 			api := s.enrollment.Listeners().API
 			s.Log.Info("serving", "address", api.Addr().String())
-			return s.serveAPI(ctx, handler, api)
+			return s.serveAPI(ctx, api)
 		case <-ctx.Done():
 			return nil
 		}
@@ -236,14 +243,19 @@ func (s *server) run(ctx context.Context) error {
 }
 
 // publicTLS returns a TLS configuration that rejects clients until the server has a certificate.
+// Clients that ask for the console's name or IP get the console's certificate.
 func (s *server) publicTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		NextProtos: []string{"h2", "http/1.1"},
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			select {
 			case <-s.enrollment.Configured():
-				return s.member.ServerTLS(tls.VerifyClientCertIfGiven, "h2", "http/1.1"), nil
+				config := s.member.ServerTLS(tls.VerifyClientCertIfGiven, "h2", "http/1.1")
+				if c := s.consoleCertificates.Load().For(hello.ServerName, hello.Conn.LocalAddr()); c != nil {
+					config.GetCertificate, config.Certificates = nil, []tls.Certificate{*c}
+				}
+				return config, nil
 			default:
 				return nil, errors.New("this server is not part of a cluster yet")
 			}

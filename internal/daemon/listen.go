@@ -124,20 +124,24 @@ func serve(ctx context.Context, s *http.Server, ln net.Listener) error {
 }
 
 // serveAPI serves the API on the given listener, and on the same port of the server's data address,
-// until ctx is done. One HTTP server serves both, so that they share the limits on each peer.
-func (s *server) serveAPI(ctx context.Context, handler http.Handler, ln net.Listener) error {
-	api := s.newAPIServer(handler)
-	secure := func(ln net.Listener) net.Listener {
-		return tls.NewListener(s.member.Pending().Listener(ln), s.publicTLS())
-	}
+// until ctx is done.
+func (s *server) serveAPI(ctx context.Context, ln net.Listener) error {
 	var second sync.WaitGroup
 	defer second.Wait()
 	dataCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	second.Go(func() {
-		s.member.Paths.Serve(dataCtx, s.APIPort, func(ln net.Listener) { _ = api.Serve(secure(ln)) }) // It returns when ln is closed.
-	})
-	return serve(ctx, api, secure(ln))
+	second.Go(func() { s.member.Paths.Serve(dataCtx, s.APIPort, s.serveAPIAlso) })
+	return serve(ctx, s.api, s.secure(ln))
+}
+
+// serveAPIAlso serves the API on an additional listener.
+func (s *server) serveAPIAlso(ln net.Listener) {
+	_ = s.api.Serve(s.secure(ln)) // It returns when ln is closed.
+}
+
+// secure adds TLS and the limit on unauthenticated connections to a listener for the API.
+func (s *server) secure(ln net.Listener) net.Listener {
+	return tls.NewListener(s.member.Pending().Listener(ln), s.publicTLS())
 }
 
 // monitorPaths fails connections over between the addresses of other servers until stop is called.

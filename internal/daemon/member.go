@@ -15,6 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/redundancy"
 	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/control/clustershutdown"
+	"github.com/argon-cluster/argon/internal/control/consolecert"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/keyrotation"
 	"github.com/argon-cluster/argon/internal/control/notify"
@@ -127,6 +129,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		m.ports.Run,
 		m.networks.Run,
 		m.networks.RunNICs,
+		func(ctx context.Context) error { return s.runFrontend(ctx, m) },
 		func(ctx context.Context) error { return m.networks.RunReleases(ctx, m.store) },
 		func(ctx context.Context) error { return s.keepLastKnown(ctx, m) },
 		m.observer.Run,
@@ -177,6 +180,10 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
 	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
 	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })
+	g.Go(func() error {
+		return consoleip.Leader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx)
+	})
+	g.Go(func() error { return (&consolecert.Leader{Vault: m.consoleVault(), Log: s.Log}).Run(ctx) })
 	g.Go(func() error { return s.member.Issuer.RunCARotation(ctx, m.view) })
 	g.Go(func() error { return s.member.Discovery.IntroduceToLostServers(ctx, m.view) })
 	g.Go(func() error { return rotator.Run(ctx) })

@@ -169,6 +169,10 @@ func (h clusterHandler) SetCluster(ctx context.Context, req *connect.Request[arg
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.SetCluster)
 }
 
+func (h clusterHandler) SetConsoleCertificate(ctx context.Context, req *connect.Request[argonv1.SetConsoleCertificateRequest]) (*connect.Response[argonv1.SetConsoleCertificateResponse], error) {
+	return unary(ctx, req, h.api.cluster, clusterops.Cluster.SetConsoleCertificate)
+}
+
 func (h clusterHandler) ShowBalance(ctx context.Context, req *connect.Request[argonv1.ShowBalanceRequest]) (*connect.Response[argonv1.ShowBalanceResponse], error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ShowBalance)
 }

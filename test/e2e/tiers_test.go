@@ -58,6 +58,8 @@ var longTier = []string{
 	"TestUsageHistory", "TestNotifications",
 	// This test starts its own cluster with a confined server.
 	"TestProjects",
+	// These tests take the console through several failovers and certificate renewals.
+	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover",
 }

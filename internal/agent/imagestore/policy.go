@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
@@ -24,6 +25,9 @@ func ImportPolicy(st *catalog.State) fetch.Policy {
 				p.Servers = append(p.Servers, prefix.Addr())
 			}
 		}
+	}
+	if ip := consoleip.Of(st.Cluster); ip.IsValid() {
+		p.Servers = append(p.Servers, ip)
 	}
 	return p
 }

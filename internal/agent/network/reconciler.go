@@ -14,6 +14,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/bgp"
@@ -207,6 +208,8 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 			concerned = concerned || r.ID == n.serverID // its BGP routers may have changed
 		case catalog.KindStore: // Workloads must not reach the ports of a deployed store.
 			rebuild = rebuild || n.state.Stores.Has(r.ID) != st.Stores.Has(r.ID)
+		case catalog.KindCluster: // Workloads must not reach the cluster ports on the console IP.
+			rebuild = rebuild || consoleip.Of(n.state.Cluster) != consoleip.Of(st.Cluster)
 		case catalog.KindFloatingIP:
 			concerned = true
 		case catalog.KindMachine:

@@ -92,7 +92,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 		if s.GetCluster() == nil {
 			return errors.New("this server is not a member of a cluster: run `argon init` or `argon join`")
 		}
-		return output.ShowOne(sess.Out, *f, s.GetCluster(), clusterFields, caFields(s.GetCaRotationBlockers()))
+		return output.ShowOne(sess.Out, *f, s.GetCluster(), clusterFields, consoleFields(s.GetCluster()), caFields(s.GetCaRotationBlockers()))
 	})
 	return cmd
 }
@@ -144,6 +144,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	var req *argonv1.SetClusterRequest
 	var set settingFlags
 	var importAllow importAllowEdit
+	var console consoleFlags
 	cmd := &cobra.Command{
 		Use:   "set",
 		Short: "Change cluster-wide settings",
@@ -152,6 +153,7 @@ every server. A longer lease tolerates slower voters, but delays each failover
 by the same amount.`,
 		Example: `  argon cluster set --scrub-interval 24h
   argon cluster set --cpu-overcommit 8
+  argon cluster set --console-name argon.example.com --console-ip 10.0.0.100
   argon cluster set --import-allow registry.lan:5000,10.1.0.0/16
   argon cluster set --replica-grace 30m --voter-grace 5m`,
 		Args: command.NoArgs,
@@ -160,6 +162,7 @@ by the same amount.`,
 	flags := cmd.Flags()
 	set.add(flags, settingFlags{})
 	importAllow.addFlags(cmd)
+	console.add(cmd)
 	defaultStore := flags.String("default-store", "", "`STORE` for new volumes that name none: mirror, or a Ceph store")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req, err = set.read(cmd, flags.Changed); err != nil {
@@ -169,7 +172,10 @@ by the same amount.`,
 			req.Settings.DefaultStore = *defaultStore
 			req.UpdateMask.Paths = append(req.UpdateMask.Paths, "default_store")
 		}
-		if len(req.GetUpdateMask().GetPaths()) == 0 && !importAllow.given() {
+		if err := console.read(cmd, req); err != nil {
+			return err
+		}
+		if len(req.GetUpdateMask().GetPaths()) == 0 && !importAllow.given() && console.upload == nil {
 			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}
 		return nil
@@ -182,7 +188,10 @@ by the same amount.`,
 		if err != nil {
 			return err
 		}
-		return output.ShowOne(sess.Out, *f, res.GetCluster(), clusterFields)
+		if err := console.install(ctx, sess, c, res.GetCluster()); err != nil {
+			return err
+		}
+		return output.ShowOne(sess.Out, *f, res.GetCluster(), clusterFields, consoleFields(res.GetCluster()))
 	})
 	return cmd
 }

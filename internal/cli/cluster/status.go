@@ -49,6 +49,9 @@ func printStatus(sess *session.Session, s *argonv1.StatusResponse) error {
 	if s.GetShutdown() != nil {
 		fields = slices.Insert(slices.Clone(fields), 1, output.Column[*argonv1.StatusResponse]{Name: "shutdown", Value: statusShutdown})
 	}
+	if consoleHost(s.GetCluster()) != "" {
+		fields = append(slices.Clone(fields), output.Column[*argonv1.StatusResponse]{Name: "console", Value: statusConsole})
+	}
 	if err := output.WriteFields(sheet, s, fields); err != nil {
 		return err
 	}

@@ -250,3 +250,6 @@ func (c *Cluster) AddTap(ctx context.Context, name string, n int) (address strin
 	}
 	return netnsPrefix + strconv.Itoa(253-n), ip(ctx, "-n", c.network.outside(), "link", "set", name, "master", mainBridge, "up")
 }
+
+// Namespace returns the name of the server's network namespace. It requires Options.Netns.
+func (s *Server) Namespace() string { return s.cluster.network.namespace(s.Name) }

@@ -106,6 +106,9 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err := grantRoles(server, rec, req.GetRoles(), former.GetMeta().GetRevision() != 0); err != nil {
 		return nil, err
 	}
+	if ip := c.GetSettings().GetConsoleIp(); ip != "" && (record.SameAddress(ip, server.GetAddress()) || record.SameAddress(ip, server.GetDataAddress())) {
+		return nil, fmt.Errorf("address %s is the console IP: %w", ip, catalog.ErrExists)
+	}
 	if err := CheckConflicts(server, servers); err != nil {
 		return nil, err
 	}

@@ -60,10 +60,16 @@ func (g *Gate) Limit(until time.Duration) {
 
 // Allowed reports whether the lease is currently held and the given catalog revision was read after
 // the lease began.
-func (g *Gate) Allowed(revision int64) bool {
+func (g *Gate) Allowed(revision int64) bool { return g.Remaining(revision) > 0 }
+
+// Remaining returns how much longer Allowed reports true for a revision if the lease is not renewed.
+func (g *Gate) Remaining(revision int64) time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.now() < g.until && g.from > 0 && revision >= g.from
+	if g.from <= 0 || revision < g.from {
+		return 0
+	}
+	return max(0, g.until-g.now())
 }
 
 // markSynced records that the given catalog revision was read while the given lease was held.

@@ -151,6 +151,32 @@ func RecordCertificate(s *argonv1.Server, cert *x509.Certificate, cas []string) 
 	s.IssuingCa, s.TrustedCas = cas[0], cas
 }
 
+// IssueConsole creates a key and a certificate for browsers, valid for the given DNS names and IP
+// addresses. The certificate has no identity, so the cluster itself accepts it for nothing.
+func (a *CA) IssueConsole(hosts []string, now time.Time) (*tls.Certificate, error) {
+	key, request, err := NewRequest()
+	if err != nil {
+		return nil, err
+	}
+	template := &x509.Certificate{
+		Subject:     pkix.Name{CommonName: "Argon console"},
+		NotAfter:    now.Add(CertificateLifetime),
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	for _, host := range hosts {
+		if ip := net.ParseIP(host); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else {
+			template.DNSNames = append(template.DNSNames, host)
+		}
+	}
+	leaf, err := a.issue(request, template, now)
+	if err != nil {
+		return nil, err
+	}
+	return &tls.Certificate{Certificate: [][]byte{leaf.Raw, a.Cert.Raw}, PrivateKey: key, Leaf: leaf}, nil
+}
+
 // IssueClient signs a certificate for a remote administrator or a monitoring system.
 func (a *CA) IssueClient(request []byte, who Identity, life time.Duration, now time.Time) (*x509.Certificate, error) {
 	return a.issue(request, &x509.Certificate{

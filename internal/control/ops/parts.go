@@ -80,6 +80,8 @@ type Parts struct {
 	// SignCertificate issues a certificate for an app instance's public key. See package
 	// credential.
 	SignCertificate func(copyID string, publicKey []byte) (credential.Signed, error)
+	// AddressInUse reports whether another host on a local subnet has an address. The field may be nil.
+	AddressInUse func(context.Context, netip.Addr) bool
 	// Route returns the source address and the device that this host uses to reach an address.
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)
 	Now   func() time.Time

@@ -51,7 +51,7 @@ func HostAddresses() ([]string, error) {
 	}
 	var texts []string
 	for _, a := range list {
-		// Skip temporary privacy addresses.
+		// Skip temporary privacy addresses, and deprecated addresses such as the console IP.
 		if a.IP.IsGlobalUnicast() && !own[a.LinkIndex] && a.Flags&(unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED) == 0 {
 			texts = append(texts, a.IPNet.String())
 		}

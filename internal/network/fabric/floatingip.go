@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"math/bits"
 	"net"
 	"net/netip"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/vip"
 )
 
 // This file makes the host answer ARP and NDP requests for the floating IPs of its machines.
@@ -265,38 +265,9 @@ func (k *kernel) announce() error {
 		} else {
 			delete(k.announced, ip)
 		}
-		if err := announce(a.bridge, ip); err != nil {
+		if err := vip.Announce(a.bridge, ip); err != nil {
 			failed = append(failed, fmt.Errorf("announce floating IP %s: %w", ip, err))
 		}
 	}
 	return errors.Join(failed...)
-}
-
-// announce sends a gratuitous ARP or unsolicited neighbour advertisement for ip on a bridge.
-func announce(bridge string, ip netip.Addr) error {
-	device, err := net.InterfaceByName(bridge)
-	if err != nil {
-		return err
-	}
-	told := announcement4
-	if ip.Is6() {
-		told = announcement6
-	}
-	to, packet, err := told(device.HardwareAddr, ip)
-	if err != nil {
-		return err
-	}
-	socket, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(socket)
-	to.Ifindex, to.Halen = device.Index, 6
-	return unix.Sendto(socket, packet, 0, &to)
-}
-
-// announcement4 builds an ARP announcement (RFC 5227, section 3).
-func announcement4(mac net.HardwareAddr, ip netip.Addr) (unix.SockaddrLinklayer, []byte, error) {
-	packet := slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, mac, ip.AsSlice(), make([]byte, 6), ip.AsSlice())
-	return unix.SockaddrLinklayer{Protocol: bits.ReverseBytes16(unix.ETH_P_ARP), Addr: [8]byte{255, 255, 255, 255, 255, 255}}, packet, nil
 }

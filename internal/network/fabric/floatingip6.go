@@ -1,17 +1,12 @@
 package fabric
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/bits"
-	"net"
 	"net/netip"
 	"path/filepath"
-	"slices"
 
-	"github.com/mdlayher/ndp"
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
@@ -69,16 +64,4 @@ func (k *kernel) addProxy(bridge, tap netlink.Link, ip netip.Addr) error {
 		return err
 	}
 	return k.handle.NeighSet(&netlink.Neigh{LinkIndex: bridge.Attrs().Index, Family: unix.AF_INET6, Flags: proxied, IP: ip.AsSlice()})
-}
-
-// announcement6 builds an unsolicited neighbour advertisement (RFC 4861, section 7.2.6).
-func announcement6(mac net.HardwareAddr, ip netip.Addr) (to unix.SockaddrLinklayer, packet []byte, err error) {
-	allNodes := netip.MustParseAddr("ff02::1")
-	answer, err := ndp.MarshalMessageChecksum(&ndp.NeighborAdvertisement{
-		Override: true, TargetAddress: ip, Options: []ndp.Option{&ndp.LinkLayerAddress{Direction: ndp.Target, Addr: mac}},
-	}, ip, allNodes)
-	header := binary.BigEndian.AppendUint16([]byte{6 << 4, 0, 0, 0}, uint16(len(answer)))
-	header = append(header, unix.IPPROTO_ICMPV6, 255)
-	to = unix.SockaddrLinklayer{Protocol: bits.ReverseBytes16(unix.ETH_P_IPV6), Addr: [8]byte{0x33, 0x33, 0, 0, 0, 1}}
-	return to, slices.Concat(header, ip.AsSlice(), allNodes.AsSlice(), answer), err
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/filter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
+	"github.com/argon-cluster/argon/internal/network/vip"
 )
 
 // floatingIPEnv is a test topology for floating IPs: an external LAN with one client, and two
@@ -283,13 +284,13 @@ func testLeaseExpiry(t *testing.T, o *floatingIPEnv) {
 	o.wantResponder(0, "while the lease is valid")
 	time.Sleep(time.Second)
 	o.wantResponder(-1, "after the lease expires")
-	heard := o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.floatingIP) }) })
+	heard := o.receivesAnnouncement(func() { s.Do(func() error { return vip.Announce("br0", o.floatingIP) }) })
 	if heard {
 		t.Error("the server announced the address after its lease expired")
 	}
 	s.Do(func() error { return fence.Resume(boottime.Now() + time.Hour) })
 	o.wantResponder(0, "with a new lease")
-	if !o.receivesAnnouncement(func() { s.Do(func() error { return announce("br0", o.floatingIP) }) }) {
+	if !o.receivesAnnouncement(func() { s.Do(func() error { return vip.Announce("br0", o.floatingIP) }) }) {
 		t.Error("the server did not announce the address")
 	}
 	// A restarted daemon adopts the existing nftables rules. Its first lease may be shorter than

@@ -8,6 +8,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/vip"
 )
 
 // This file executes the steps from plan.go.
@@ -70,6 +72,9 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 			return c, fmt.Errorf("list the addresses of %s: %w", l.Attrs().Name, err)
 		}
 		for _, a := range addresses {
+			if vip.Is(a) {
+				continue // The console IP follows its subnet at the next renewal.
+			}
 			if a.Scope != unix.RT_SCOPE_LINK && a.Flags&unix.IFA_F_TEMPORARY == 0 || family == netlink.FAMILY_V4 { // each device has its own link-local and temporary addresses
 				c.Addresses = append(c.Addresses, a)
 			}

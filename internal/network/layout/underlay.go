@@ -43,6 +43,9 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 			}
 		}
 	}
+	if a, err := netip.ParseAddr(st.Cluster.GetSettings().GetConsoleIp()); err == nil {
+		u.Addresses = append(u.Addresses, a)
+	}
 	local, _ := netip.ParseAddr(st.Servers.Get(serverID).GetAddress()) // zero for a host name
 	slices.SortFunc(u.Addresses, netip.Addr.Compare)
 	slices.Sort(u.Ports)

@@ -1,6 +1,7 @@
 package clusterops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/clustershutdown"
+	"github.com/argon-cluster/argon/internal/control/consolecert"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
@@ -57,6 +60,9 @@ func (s Bootstrap) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1
 	}
 	if err := checkSettings(req.GetSettings()); err != nil {
 		return nil, err
+	}
+	if slices.ContainsFunc(ops.PopulatedPaths(req.GetSettings().ProtoReflect(), ""), isConsoleSetting) {
+		return nil, ops.Invalidf("the console and ACME settings can be set only after the cluster is created")
 	}
 	if err := s.checkDefaultNetwork(req.GetSubnets()); err != nil {
 		return nil, err
@@ -231,6 +237,8 @@ func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) [
 		apiview.StoreWarnings(st),
 		CertificateWarnings(st, now),
 		apiview.Keyed("ca-rotation-blocked", caWarnings(st, now)...),
+		apiview.Keyed("console-ip", ops.PlainHints(consoleip.Warnings(st.Cluster))...),
+		apiview.Keyed("console-certificate", ops.PlainHints(consolecert.Warnings(st.Cluster, now))...),
 	)
 }
 
@@ -249,7 +257,7 @@ func Warnings(ctx context.Context, p *ops.Parts) []apiview.Warning {
 // SetCluster updates the settings in the request's update mask or, without a mask, the populated
 // ones.
 func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest) (*argonv1.SetClusterResponse, error) {
-	set, mask := req.GetSettings(), req.GetUpdateMask().GetPaths()
+	set, mask := cmp.Or(req.GetSettings(), &argonv1.Settings{}), req.GetUpdateMask().GetPaths()
 	if req.UpdateMask == nil {
 		mask = ops.PopulatedPaths(set.ProtoReflect(), "")
 	}
@@ -273,16 +281,12 @@ func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 	if err := (storeops.Stores{Parts: s.Parts}).CheckDefault(ctx, set.GetDefaultStore()); err != nil {
 		return nil, err
 	}
+	if err := s.checkConsole(ctx, set, mask); err != nil {
+		return nil, err
+	}
 	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
 	defer cancel()
-	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
-		if c.Settings == nil {
-			c.Settings = &argonv1.Settings{}
-		}
-		for _, path := range mask {
-			_ = ops.SetField(c.GetSettings().ProtoReflect(), set.ProtoReflect(), path) // the path was validated above
-		}
-	})
+	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.Settings = withSettings(c.GetSettings(), set, mask) })
 	if err != nil {
 		return nil, ops.QuorumError(ctx, err)
 	}

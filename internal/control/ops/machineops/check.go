@@ -10,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -78,6 +79,9 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 	is := ops.Resource{Kind: "machine", Name: machine}
 	for _, p := range ports {
 		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
+		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
+			return ops.Errorf(ops.ReasonInUse, "%s: port %s is reserved for ACME challenges: publish another port", is, word)
+		}
 		if store := cephrecord.DeployedStore(st); store != nil && !p.GetUdp() && slices.Contains(cephrecord.Ports(), uint16(p.GetClusterPort())) {
 			return ops.Errorf(ops.ReasonInUse, "%s: port %s is reserved for the Ceph daemons of store %s: publish another port", is, word, store.GetMeta().GetName())
 		}

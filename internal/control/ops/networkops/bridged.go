@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -174,10 +175,27 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 	if a.String() == lan.GetGateway() {
 		return ops.Errorf(ops.ReasonInUse, "%s: the gateway of network %s has %s already: choose another address", is, n.GetMeta().GetName(), a)
 	}
-	if lan.GetBgpPeer() != nil {
-		return nil // With BGP, routers can forward addresses outside the local subnets.
+	return nil
+}
+
+// CheckAddressUnused returns an error if an address belongs to a server, a floating IP, a machine or
+// an overlay network, or if a bridged network could assign it to a machine.
+func CheckAddressUnused(st *catalog.State, is ops.Resource, a netip.Addr) error {
+	var bridged []netip.Prefix
+	for n := range st.Networks.Values() {
+		if n.GetSpec().GetBridged() == nil {
+			continue
+		}
+		if err := checkFreeInBridged(st, n, is, a); err != nil {
+			return err
+		}
+		bridged = append(bridged, record.Subnets(n)...)
 	}
-	return checkOnLink(st, is, a)
+	taken, whose := takenSubnets(st)
+	if i := slices.IndexFunc(taken, func(p netip.Prefix) bool { return p.Contains(a) && !slices.Contains(bridged, p) }); i >= 0 {
+		return ops.Errorf(ops.ReasonInUse, "%s: %s has %s already: choose another address", is, whose[i], a)
+	}
+	return nil
 }
 
 // checkOnLink returns an error if an address is outside the subnets of all servers, because no
@@ -204,7 +222,7 @@ func checkOnLink(st *catalog.State, is ops.Resource, a netip.Addr) error {
 
 // checkAddress returns an error if an address cannot be assigned to a machine in the network. In a
 // bridged network the operator is responsible for choosing a free address, so the only conflicts
-// detected are with servers, floating IPs and the gateway.
+// detected are with servers, floating IPs, the console IP and the gateway.
 func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip.Addr) error {
 	lan := n.GetSpec().GetBridged()
 	if lan == nil {
@@ -219,6 +237,9 @@ func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip
 		if other.GetSpec().GetNetworkId() == n.GetMeta().GetId() && slices.Contains(other.GetSpec().GetIps(), a.String()) {
 			return fmt.Errorf("%s has the address %s already", ops.Describe(st, "floating-ip", other), a)
 		}
+	}
+	if a == consoleip.Of(st.Cluster) {
+		return fmt.Errorf("address %s is the console IP", a)
 	}
 	if a.String() == lan.GetGateway() {
 		return fmt.Errorf("address %s belongs to the gateway", a)

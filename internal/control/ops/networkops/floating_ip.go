@@ -125,7 +125,13 @@ func freeIP(st *catalog.State, n *argonv1.Network, is ops.Resource, asked string
 	if i := slices.IndexFunc(taken, func(p netip.Prefix) bool { return p.Contains(ip) && !slices.Contains(own, p) }); i >= 0 {
 		return netip.Addr{}, ops.Errorf(ops.ReasonInUse, "%s: %s has %s already: choose another address", is, whose[i], ip)
 	}
-	return ip, checkFreeInBridged(st, n, is, ip)
+	if err := checkFreeInBridged(st, n, is, ip); err != nil {
+		return netip.Addr{}, err
+	}
+	if n.GetSpec().GetBridged().GetBgpPeer() != nil {
+		return ip, nil // With BGP, routers can forward addresses outside the local subnets.
+	}
+	return ip, checkOnLink(st, is, ip)
 }
 
 // planTarget assigns a floating IP to a machine. The caller must write the returned machine record

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
@@ -173,6 +174,9 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 				taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, ops.Describe(st, "floating-ip", follows))
 			}
 		}
+	}
+	if a := consoleip.Of(st.Cluster); a.IsValid() {
+		taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, "the console")
 	}
 	return taken, whose
 }

@@ -1,11 +1,13 @@
 package serverops
 
 import (
+	"cmp"
 	"context"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -34,6 +36,9 @@ func (s Servers) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 	server, ok := ops.ByName(&st.Servers, name)
 	if !ok {
 		return nil, ops.NotFound("server", name)
+	}
+	if ip := st.Cluster.GetSettings().GetConsoleIp(); record.SameAddress(ip, cmp.Or(address, req.GetDataAddress())) {
+		return nil, ops.Errorf(ops.ReasonInUse, "server %s: address %s is the console IP: choose another address", name, ip)
 	}
 	id := server.GetMeta().GetId()
 	if m := cephrecord.MonitorOn(cephrecord.DeployedStore(st), id); m != nil && address != "" && address != m.GetAddress() {

@@ -1,0 +1,193 @@
+package clusterops
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"net/mail"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/control/consolecert"
+	"github.com/argon-cluster/argon/internal/control/consoleip"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/network/layout"
+)
+
+// This file validates the console's address and ACME settings, and installs its certificate.
+
+const maxACMECABytes, maxACMETextBytes = 16 << 10, 1 << 10
+
+// dnsName matches a lowercase host name whose last label starts with a letter, unlike an IP address.
+var dnsName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+// isConsoleSetting reports whether a field of Settings configures the console's address or ACME.
+func isConsoleSetting(path string) bool {
+	return strings.HasPrefix(path, "console_") || strings.HasPrefix(path, "acme_")
+}
+
+// checkConsole validates the console settings that result from an update. It rewrites the name and
+// the IP in set to their canonical forms.
+func (s Cluster) checkConsole(ctx context.Context, set *argonv1.Settings, mask []string) error {
+	if !slices.ContainsFunc(mask, isConsoleSetting) {
+		return nil
+	}
+	set.ConsoleName = strings.ToLower(strings.TrimSuffix(set.GetConsoleName(), "."))
+	ip, err := netip.ParseAddr(set.GetConsoleIp())
+	if err == nil {
+		set.ConsoleIp = ip.String()
+	}
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	old := st.Cluster.GetSettings()
+	next := withSettings(old, set, mask)
+	if err := cmp.Or(checkConsoleName(st, next.GetConsoleName()), checkACME(next), checkChallengePort(st, consoleip.ChallengePort(next))); err != nil {
+		return err
+	}
+	if next.GetConsoleIp() == "" || next.GetConsoleIp() == old.GetConsoleIp() {
+		return nil
+	}
+	if err := checkConsoleIP(st, next.GetConsoleIp()); err != nil {
+		return err
+	}
+	if s.Parts.AddressInUse != nil && s.Parts.AddressInUse(ctx, ip) {
+		return ops.Errorf(ops.ReasonInUse, "console IP: another host on the network has %s already: choose another address", ip)
+	}
+	return nil
+}
+
+// withSettings returns a copy of old in which the fields in mask are taken from set.
+func withSettings(old, set *argonv1.Settings, mask []string) *argonv1.Settings {
+	next := cmp.Or(proto.CloneOf(old), &argonv1.Settings{})
+	for _, path := range mask {
+		_ = ops.SetField(next.ProtoReflect(), set.ProtoReflect(), path) // SetCluster has validated the path.
+	}
+	return next
+}
+
+func checkConsoleName(st *catalog.State, name string) error {
+	if name == "" || name == st.Cluster.GetSettings().GetConsoleName() {
+		return nil
+	}
+	if !dnsName.MatchString(name) || !record.ValidAddress(name) {
+		return ops.Invalidf("invalid console name %.80q (want a DNS name outside argon.internal, such as argon.example.com)", name)
+	}
+	for s := range st.Servers.Values() {
+		if record.SameAddress(s.GetAddress(), name) {
+			return ops.Errorf(ops.ReasonInUse, "console name %s is the address of server %s: choose another name", name, s.GetMeta().GetName())
+		}
+	}
+	return nil
+}
+
+func checkConsoleIP(st *catalog.State, text string) error {
+	ip, err := netip.ParseAddr(text)
+	if err != nil || ip.Is4In6() || ip.Zone() != "" {
+		return ops.Invalidf("invalid console IP %.50q (want an IPv4 or IPv6 address without a prefix length)", text)
+	}
+	if err := networkops.CheckAddressUnused(st, ops.Resource{Kind: "console IP", Name: text}, ip); err != nil {
+		return err
+	}
+	for s := range st.Servers.Values() {
+		if consoleip.CanHold(s, ip) {
+			return nil
+		}
+	}
+	return ops.Invalidf("console IP %s is not a host address in a subnet of any voter", ip)
+}
+
+func checkACME(set *argonv1.Settings) error {
+	directory, email, ca := set.GetAcmeDirectory(), set.GetAcmeEmail(), set.GetAcmeCaPem()
+	if directory == "" {
+		if email != "" || ca != "" || set.GetAcmeHttpPort() != 0 {
+			return ops.Invalidf("the ACME email address, CA and challenge port require an ACME directory")
+		}
+		return nil
+	}
+	if u, err := url.Parse(directory); err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil || len(directory) > maxACMETextBytes {
+		return ops.Invalidf("invalid ACME directory (want an https URL without credentials)")
+	}
+	if set.GetConsoleName() == "" {
+		return ops.Invalidf("ACME requires a console name")
+	}
+	if a, err := mail.ParseAddress(email); email != "" && (err != nil || a.Address != email || len(email) > maxACMETextBytes) {
+		return ops.Invalidf("invalid ACME email address %.80q", email)
+	}
+	if _, err := pki.ParseCertificates([]byte(ca)); ca != "" && (err != nil || len(ca) > maxACMECABytes) {
+		return ops.Invalidf("invalid ACME CA (want only PEM certificates, at most %d bytes)", maxACMECABytes)
+	}
+	return nil
+}
+
+func checkChallengePort(st *catalog.State, port uint32) error {
+	if port == 0 || port == consoleip.ChallengePort(st.Cluster.GetSettings()) {
+		return nil
+	}
+	if port > math.MaxUint16 {
+		return ops.Invalidf("invalid ACME challenge port %d (want 1-65535)", port)
+	}
+	if slices.Contains(layout.UnderlayOf(st, "").Ports, uint16(port)) {
+		return ops.Errorf(ops.ReasonInUse, "ACME challenge port %d is reserved for the cluster: choose another port", port)
+	}
+	for m := range st.MachinesAt(port) {
+		if slices.ContainsFunc(m.GetSpec().GetPorts(), func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && !p.GetUdp() }) {
+			return ops.Errorf(ops.ReasonInUse, "ACME challenge port %d is published by %s", port, volumeops.DescribeOwner(m))
+		}
+	}
+	return nil
+}
+
+// SetConsoleCertificate installs the administrator's certificate for browsers, or removes it.
+func (s Cluster) SetConsoleCertificate(ctx context.Context, req *argonv1.SetConsoleCertificateRequest) (_ *argonv1.SetConsoleCertificateResponse, err error) {
+	p := s.Parts
+	var c consolecert.Certificate
+	if req.GetCertificatePem() != "" || req.GetKeyPem() != "" {
+		if c.TLS, err = consolecert.Parse([]byte(req.GetCertificatePem()), []byte(req.GetKeyPem()), p.Now()); err != nil {
+			return nil, ops.Invalidf("invalid console certificate: %w", err)
+		}
+	}
+	vault := consolecert.Vault{Store: p.Store, View: p.View, Keys: p.Secrets, Now: p.Now}
+	err = p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if err := checkUpload(st.Cluster.GetSettings(), c); err != nil {
+			return err
+		}
+		return vault.Put(ctx, st, txn, c)
+	})
+	if err != nil {
+		return nil, err
+	}
+	cluster, err := vault.Describe(ctx, c, "")
+	if err != nil {
+		return nil, ops.QuorumError(ctx, err)
+	}
+	return &argonv1.SetConsoleCertificateResponse{Console: cluster.GetConsole(), Warnings: consolecert.Warnings(cluster, p.Now())}, nil
+}
+
+func checkUpload(set *argonv1.Settings, c consolecert.Certificate) error {
+	hosts := consolecert.Hosts(set)
+	switch {
+	case set.GetAcmeDirectory() != "":
+		return ops.Errorf(ops.ReasonUnsuitable, "the console certificate is managed by ACME: clear the ACME directory first")
+	case c.TLS == nil:
+		return nil
+	case len(hosts) == 0:
+		return ops.Errorf(ops.ReasonUnsuitable, "a console certificate requires a console name or a console IP")
+	}
+	if err := c.TLS.Leaf.VerifyHostname(hosts[0]); err != nil {
+		return ops.Invalidf("invalid console certificate: %w", err)
+	}
+	return nil
+}
