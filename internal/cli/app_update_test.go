@@ -63,6 +63,8 @@ func TestAppUpdateLists(t *testing.T) {
 		{"--network shop --remove-network default", "networks", "shop"},
 		{"--remove-network default", "error", "at least one network"},
 		{"--env B=2", "env", "A=1 B=2"},
+		{"--cap-add cap_sys_ptrace --cap-add IPC_OWNER", "capabilities", "IPC_OWNER,SYS_PTRACE"},
+		{"--remove-cap ipc_owner", "capabilities", "SYS_PTRACE"},
 		{"--remove-env A", "env", ""},
 		{"--secret cert", "secrets", "key:/run/secrets/key key:KEY cert:/run/secrets/cert"},
 		{"--secret key", "secrets", "key:/run/secrets/key key:KEY"},

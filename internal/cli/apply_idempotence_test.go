@@ -102,6 +102,7 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"Bridged.range":                       {`192.0.2.10-192.0.2.20`},
 	"Bridged.subnets":                     {`[192.0.2.0/23]`},
 	"Limits.disk_iops":                    {`100`},
+	"Container.capabilities":              {`[SYS_PTRACE, IPC_OWNER]`},
 	"Container.pids_limit":                {`100`},
 	"Container.messaging_group":           {`subject`},
 	"MachineSpec.boot_url":                {`http://192.0.2.1/boot`},

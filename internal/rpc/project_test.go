@@ -158,7 +158,7 @@ func TestHostAccess(t *testing.T) {
 	editor := w.member("editor", authz.Admin, "shop")
 	for _, c := range []struct{ feature, rpc, body string }{
 		{"LOW_PORTS", "CreateApp", fmt.Sprintf(newApp, "a", `, "ports": [{"clusterPort": 443, "guestPort": 443}]`)},
-		{"CAPABILITIES", "CreateApp", `{"name": "b", "spec": {"template": {"container": {"imageId": "app", "capabilities": ["NET_ADMIN"]}}}}`},
+		{"CAPABILITIES", "CreateApp", `{"name": "b", "spec": {"template": {"container": {"imageId": "app", "capabilities": ["SYS_PTRACE"]}}}}`},
 		{"EMULATION", "CreateMachine", fmt.Sprintf(newMachine, "c", "")},
 	} {
 		editor.fails("not allowed in project shop", c.rpc, "%s", c.body)

@@ -101,3 +101,24 @@ func TestTerminalsAreLimited(t *testing.T) {
 		t.Errorf("the container printed %q", got)
 	}
 }
+
+// TestAddedCapabilities sets the host name, which both the kernel and the seccomp profile allow only
+// with CAP_SYS_ADMIN.
+func TestAddedCapabilities(t *testing.T) {
+	for name, added := range map[string][]string{"default": nil, "added": {"SYS_ADMIN"}} {
+		t.Run(name, func(t *testing.T) {
+			s := shell("sleep 3600")
+			s.Capabilities = added
+			c := newHost(t).run(t, s)
+			for _, o := range []container.ExecOptions{
+				{Args: []string{"hostname", "other"}},
+				{Args: []string{"hostname", "other"}, User: "1"},
+				{Args: []string{"grep", "CapEff:.*a02425fb", "/proc/1/status"}},
+			} {
+				if exit, err := c.Exec(t.Context(), o); err != nil || (exit.Code == 0) != (added != nil) {
+					t.Errorf("%q as user %q: exit status %d, %v", o.Args, o.User, exit.Code, err)
+				}
+			}
+		})
+	}
+}

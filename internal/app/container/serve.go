@@ -157,7 +157,7 @@ func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process
 		e.WorkDir = k.spec.WorkDir
 	}
 	e.Env = slices.Concat(k.spec.Env, e.Env)
-	p := runc.Process(e, who)
+	p := runc.Process(e, who, k.spec.Capabilities)
 	if p.Rlimits, err = runc.Rlimits(k.spec.PidsLimit); err != nil {
 		return nil, nil, err
 	}

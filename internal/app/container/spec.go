@@ -52,6 +52,8 @@ type Spec struct {
 	LayerBytes int64 `json:"layer_bytes,omitempty"`
 	// PidsLimit limits the container's processes and threads. Zero means DefaultPidsLimit.
 	PidsLimit uint32 `json:"pids_limit,omitempty"`
+	// Capabilities lists the Linux capabilities to add to the default set, such as "SYS_PTRACE".
+	Capabilities []string `json:"capabilities,omitempty"`
 	// Health is the health check. If it is nil, the container is healthy as soon as it runs.
 	Health *Health `json:"health,omitempty"`
 	// Terminal gives the main process a terminal. An Exec call with empty Args attaches to that

@@ -169,7 +169,7 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		Env:     slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
 		WorkDir: cmp.Or(s.Container.WorkDir, image.Config.WorkingDir), User: cmp.Or(s.Container.User, image.Config.User),
 		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: image.Config.StopSignal,
-		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit, FileServer: service.FileServer,
+		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit, Capabilities: s.Container.Capabilities, FileServer: service.FileServer,
 		Limits: cgroup.Limits{CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight, MemoryBytes: uint64(s.MemoryBytes)},
 		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
 	}

@@ -430,6 +430,9 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "pids limit", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Number(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
 	}},
+	{Name: "capabilities", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(strings.Join(v.GetApp().GetSpec().GetTemplate().GetContainer().GetCapabilities(), ","))
+	}},
 	{Name: "on failure", Value: func(v *argonv1.AppView) output.Cell {
 		if policy := v.GetApp().GetSpec().GetTemplate().GetOnFailure(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(policy))

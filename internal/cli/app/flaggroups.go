@@ -5,7 +5,7 @@ import "github.com/argon-cluster/argon/internal/cli/command"
 // flagGroups are the headings under which the help of `argon app run` and `argon app update` lists
 // flags.
 var flagGroups = []command.FlagGroup{
-	{Title: "Container", Flags: []string{"image", "user", "workdir", "terminal", "read-only", "env", "remove-env"}},
+	{Title: "Container", Flags: []string{"image", "user", "workdir", "terminal", "read-only", "env", "remove-env", "cap-add", "remove-cap"}},
 	{Title: "Instances and placement", Flags: []string{"instances", "singleton", "zone", "on-label", "remove-on-label", "priority", "pin", "may-move", "on-failure"}},
 	{Title: "Storage and secrets", Flags: []string{"volume", "remove-volume", "share", "remove-share", "secret", "remove-secret", "env-secret", "remove-env-secret", "reload-signal"}},
 	{Title: "Networking", Flags: []string{"network", "remove-network", "publish", "unpublish"}},

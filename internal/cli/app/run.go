@@ -179,7 +179,7 @@ type appFlags struct {
 	instances                     instancesFlag
 	singleton, readOnly, terminal bool
 	ports, networks, env          []string
-	volumes, shares               []string
+	volumes, shares, capabilities []string
 	memory, layer                 cliflag.WholeSize
 	cpus, pidsLimit               uint32
 	cpuCap                        workload.CPUCap
@@ -224,6 +224,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.Uint32Var(&p.minAvailable, "min-available", 0, "keep `N` instances running while others are replaced or moved (default: all but one; 90% for apps with 20 or more instances)")
 	f.StringVar(&p.user, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
 	f.StringVar(&p.workDir, "workdir", "", "use `DIR` as the working directory (default: the image's)")
+	f.StringSliceVar(&p.capabilities, "cap-add", nil, "add the Linux capability `CAP`, such as SYS_PTRACE (repeatable)")
 	f.BoolVar(&p.terminal, "terminal", false, "allocate a terminal for use with argon app attach")
 	f.BoolVar(&p.readOnly, "read-only", false, "allow writes only to volumes and /tmp")
 	f.StringVar(&p.messagingGroup, "messaging-group", "", "share NATS subjects and streams with another `APP`, which must list this app in --allow-messaging")
@@ -294,6 +295,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	set("memory", func() { of.MemoryBytes = p.memory.Bytes })
 	set("writable-layer", func() { c.WritableLayerBytes = p.layer.Bytes })
 	set("pids-limit", func() { c.PidsLimit = p.pidsLimit })
+	set("cap-add", func() { c.Capabilities = capabilityNames(slices.Concat(c.GetCapabilities(), p.capabilities)) })
 	set("cpus", func() { of.Cpus = p.cpus })
 	set("user", func() { c.User = p.user })
 	set("workdir", func() { c.WorkDir = p.workDir })

@@ -23,7 +23,7 @@ import (
 
 // removeFlags names the entries to remove from an app's lists.
 type removeFlags struct {
-	volumes, shares, ports, networks, env, secrets, envSecrets, serverLabels []string
+	volumes, shares, ports, networks, env, secrets, envSecrets, serverLabels, capabilities []string
 }
 
 func (r *removeFlags) add(cmd *cobra.Command) {
@@ -33,6 +33,7 @@ func (r *removeFlags) add(cmd *cobra.Command) {
 	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this `HOST_PORT[/udp]`, such as 8080 (repeatable)")
 	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME` (repeatable)")
+	f.StringSliceVar(&r.capabilities, "remove-cap", nil, "remove the added Linux capability `CAP` (repeatable)")
 	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove a secret file, given by its secret's name or its path, as `SECRET|PATH` (repeatable)")
 	f.StringArrayVar(&r.envSecrets, "remove-env-secret", nil, "remove the secret environment variable with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY` (repeatable)")
@@ -49,6 +50,7 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 			return []string{strings.TrimSuffix(portKey(p), "/tcp"), portKey(p), workload.FormatPorts([]*argonv1.PublishedPort{p})}
 		}),
 		cliflag.RemoveEntries(&of.Networks, "remove-network", r.networks, func(n *argonv1.NetworkInterface) []string { return []string{n.GetNetworkId()} }),
+		cliflag.RemoveEntries(&c.Capabilities, "remove-cap", capabilityNames(r.capabilities), func(name string) []string { return []string{name} }),
 		cliflag.RemoveEntries(&c.Environment, "remove-env", r.env, func(e string) []string { return []string{envKey(e)} }),
 		cliflag.RemoveEntries(&c.Secrets, "remove-secret", r.secrets, func(u *argonv1.SecretRef) []string {
 			if u.GetVariable() != "" {
@@ -163,4 +165,13 @@ func resizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.Res
 		}
 	}
 	return nil
+}
+
+// capabilityNames returns Linux capabilities in the API's spelling, sorted and without duplicates.
+func capabilityNames(given []string) (names []string) {
+	for _, name := range given {
+		names = append(names, strings.TrimPrefix(strings.ToUpper(name), "CAP_"))
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }

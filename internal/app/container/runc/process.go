@@ -19,22 +19,34 @@ var capabilities = []string{
 // defaultPath is used if the image does not set PATH.
 const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// Process returns the OCI process specification for running e as the given container user.
-func Process(e Command, who specs.User) *specs.Process {
+// Process returns the OCI process specification for running e as the given container user. The
+// process also gets the added capabilities, which are named without the CAP_ prefix.
+func Process(e Command, who specs.User, added []string) *specs.Process {
 	p := &specs.Process{
 		Args: e.Args, Env: e.Env, Cwd: path.Join("/", e.WorkDir), User: who, Terminal: e.Terminal, NoNewPrivileges: true,
-		Capabilities: &specs.LinuxCapabilities{Bounding: capabilities},
+		Capabilities: capabilitiesOf(who, added),
 		// Under memory pressure, the process is killed before the shim.
 		OOMScoreAdj: new(int),
-	}
-	if who.UID == 0 {
-		p.Capabilities.Permitted, p.Capabilities.Effective = capabilities, capabilities
 	}
 	p.Env = withDefault(p.Env, defaultPath)
 	if e.Terminal {
 		p.Env = withDefault(p.Env, "TERM=xterm")
 	}
 	return p
+}
+
+// capabilitiesOf returns the capability sets of a process. A user other than root gets only the
+// added capabilities, which must be ambient to survive execve.
+func capabilitiesOf(who specs.User, added []string) *specs.LinuxCapabilities {
+	var extra []string
+	for _, name := range added {
+		extra = append(extra, "CAP_"+name)
+	}
+	all := slices.Concat(capabilities, extra)
+	if who.UID == 0 {
+		return &specs.LinuxCapabilities{Bounding: all, Permitted: all, Effective: all}
+	}
+	return &specs.LinuxCapabilities{Bounding: all, Permitted: extra, Effective: extra, Inheritable: extra, Ambient: extra}
 }
 
 // withDefault adds variable (NAME=VALUE) to env unless env already sets it.

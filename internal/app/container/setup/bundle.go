@@ -37,7 +37,7 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 		Version:  "1.0.2",
 		Root:     &specs.Root{Path: root, Readonly: s.ReadOnly},
 		Hostname: s.Hostname,
-		Process:  runc.Process(runc.Command{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who),
+		Process:  runc.Process(runc.Command{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who, s.Capabilities),
 		Mounts:   all,
 		Linux: &specs.Linux{
 			UIDMappings: ids, GIDMappings: ids, MaskedPaths: masked, ReadonlyPaths: readOnly,

@@ -212,7 +212,7 @@ func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
 
 func CheckAppContainer(_ *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
-	if err := cmp.Or(machineops.CheckEnvironment(is, c), checkContainerLimits(is, c)); err != nil {
+	if err := cmp.Or(machineops.CheckEnvironment(is, c), checkContainerLimits(is, c), checkCapabilities(is, g.GetSpec().GetTemplate())); err != nil {
 		return err
 	}
 	if h := c.GetHealth(); h != nil {

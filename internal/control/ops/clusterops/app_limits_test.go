@@ -1,6 +1,7 @@
 package clusterops
 
 import (
+	"strings"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -30,5 +31,24 @@ func TestContainerLimitRanges(t *testing.T) {
 	}
 	if checkSettings(&argonv1.Settings{MaxUnpackedImageBytes: 1 << 63}) == nil {
 		t.Error("a limit of 8 EiB on images was accepted")
+	}
+}
+
+func TestContainerCapabilities(t *testing.T) {
+	for _, c := range []struct {
+		added  string
+		shares []*argonv1.ShareMount
+		valid  bool
+	}{
+		{"SYS_PTRACE SYS_ADMIN", nil, true},
+		{"SYS_ADMIN", []*argonv1.ShareMount{{Name: "home"}}, false},
+		{"SYS_PTRACE SYS_PTRACE", nil, false},
+		{"SYS_MODULE", nil, false},
+		{"ALL", nil, false},
+	} {
+		spec := &argonv1.MachineSpec{Shares: c.shares, Container: &argonv1.Container{Capabilities: strings.Fields(c.added)}}
+		if err := appops.CheckAppContainer(nil, &argonv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
+			t.Errorf("%s with shares %v: got %v, want valid=%t", c.added, c.shares, err, c.valid)
+		}
 	}
 }
