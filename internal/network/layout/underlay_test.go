@@ -42,3 +42,10 @@ func TestUnderlayIncludesDeployedCeph(t *testing.T) {
 		}
 	}
 }
+
+func TestUnderlayIncludesConsoleIP(t *testing.T) {
+	st := &catalog.State{Cluster: &argonv1.Cluster{Settings: &argonv1.Settings{ConsoleIp: "192.0.2.100"}}}
+	if !UnderlayOf(st, "a").IsClusterPort(netip.MustParseAddrPort("192.0.2.100:7440")) {
+		t.Error("workloads can reach the API on the console IP")
+	}
+}
