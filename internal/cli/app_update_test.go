@@ -32,6 +32,7 @@ func describeLists(st *catalog.State, s *argonv1.AppSpec) map[string]string {
 	}
 	health := s.GetTemplate().GetContainer().GetHealth()
 	add("health", fmt.Sprint(health.GetPort(), " ", health.GetInterval().AsDuration()))
+	add("capabilities", strings.Join(s.GetTemplate().GetContainer().GetCapabilities(), ","))
 	add("update", fmt.Sprint(s.GetUpdateDeadline().AsDuration(), " ", s.GetOnUpdateFailure().Number()))
 	return d
 }
@@ -63,8 +64,8 @@ func TestAppUpdateLists(t *testing.T) {
 		{"--network shop --remove-network default", "networks", "shop"},
 		{"--remove-network default", "error", "at least one network"},
 		{"--env B=2", "env", "A=1 B=2"},
-		{"--cap-add cap_sys_ptrace --cap-add IPC_OWNER", "capabilities", "IPC_OWNER,SYS_PTRACE"},
-		{"--remove-cap ipc_owner", "capabilities", "SYS_PTRACE"},
+		{"--cap-add cap_sys_ptrace --cap-add IPC_OWNER", "capabilities", "IPC_OWNER,KILL,SYS_PTRACE"},
+		{"--remove-cap cap_kill", "capabilities", ""},
 		{"--remove-env A", "env", ""},
 		{"--secret cert", "secrets", "key:/run/secrets/key key:KEY cert:/run/secrets/cert"},
 		{"--secret key", "secrets", "key:/run/secrets/key key:KEY"},
@@ -79,7 +80,7 @@ func TestAppUpdateLists(t *testing.T) {
 		{"--update-deadline 10m --on-update-failure rollback", "update", "10m0s 1"},
 		{"--update-deadline -1s", "error", "invalid update deadline"},
 	} {
-		a.argon("", strings.Fields("app run p --image app --no-wait --volume a:/a:ro,size=16MiB --publish 8080:80 --env A=1 "+
+		a.argon("", strings.Fields("app run p --image app --no-wait --volume a:/a:ro,size=16MiB --publish 8080:80 --env A=1 --cap-add KILL "+
 			"--secret key --env-secret KEY=key --on-label key=value --health tcp:80 --health-interval 3s")...)
 		describe := func() map[string]string {
 			st := a.state()
