@@ -17,6 +17,7 @@ BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
 PROGRAM := build/program
 DEMO_GUEST := build/nfs.img
+WEB_MODULES := web/node_modules/.package-lock.json
 
 # Dependencies missing from a fresh Debian install, as PROOF=PACKAGE for scripts/need.sh.
 RUN_NEEDS   := qemu-system-x86_64=qemu-system-x86 qemu-img=qemu-utils ip=iproute2
@@ -29,7 +30,7 @@ TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzi
 # Dependencies of the race detector and of the guest images for the larger test tiers.
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
 	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
-	tpm2=tpm2-tools efibootmgr=efibootmgr ganesha.nfsd=nfs-ganesha-vfs
+	tpm2=tpm2-tools efibootmgr=efibootmgr chromium=chromium ganesha.nfsd=nfs-ganesha-vfs
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph-mds=ceph-mds ceph=ceph-common rbd=ceph-common \
 	ceph-fuse=ceph-fuse /usr/lib/x86_64-linux-gnu/ganesha/libfsalceph.so=nfs-ganesha-ceph /usr/share/doc/busybox-static=busybox-static \
 	/usr/lib/x86_64-linux-gnu/qemu/block-rbd.so=qemu-block-extra
@@ -53,6 +54,27 @@ build: within ## Build bin/argon
 within: ## Build the helper binaries embedded in argon
 	$(GO) build -ldflags '-s -w' -o internal/app/container/helpers/ ./cmd/shim ./cmd/setup
 	$(GO) build -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
+
+$(WEB_MODULES): web/package-lock.json
+	@command -v npm >/dev/null || { echo "web: install Node.js 20.19 or later, with npm" >&2; exit 1; }
+	cd web && npm ci
+
+.PHONY: web-modules
+web-modules: $(WEB_MODULES)
+
+.PHONY: web-deps
+web-deps: web-modules
+	$(BUF) generate --template web/buf.gen.yaml
+
+.PHONY: web
+web: web-deps ## Rebuild the committed bundle of the web console (needs Node.js)
+	cd web && npm run build
+
+.PHONY: web-check
+web-check: web-deps ## Check the web console's types and formatting, and that its bundle is current
+	cd web && npm run check
+	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && (cd web && npm run build -- --logLevel warn --outDir "$$out") && \
+		diff -rq "$$out" internal/rpc/console/dist || { echo "web-check: the bundle is stale: run make web" >&2; exit 1; }
 
 .PHONY: deb
 deb: deb-amd64 deb-arm64 ## Build bin/argon_amd64.deb and bin/argon_arm64.deb
@@ -132,11 +154,11 @@ test-race: needs-ci $(GUEST) ## Run all unit tests with the race detector
 	go test -race $(UNIT) $$(grep -v /mirror/sim$$ <<<"$(PACKAGES)") | $(REPORT)
 
 .PHONY: test-e2e
-test-e2e: needs-ci build $(GUEST) ## Run the end-to-end tests not covered by test or test-long
+test-e2e: needs-ci $(WEB_MODULES) build $(GUEST) ## Run the end-to-end tests not covered by test or test-long
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
 .PHONY: test-long
-test-long: needs-long build $(GUEST) test-race ## Run race, soak, installer and nested-server tests, and 2,000 simulation seeds
+test-long: needs-long web-deps build $(GUEST) test-race ## Run race, soak, installer and nested-server tests, and 2,000 simulation seeds
 	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
 	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
 	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)

@@ -60,6 +60,8 @@ var longTier = []string{
 	"TestProjects",
 	// These tests take the console through several failovers and certificate renewals.
 	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
+	// These tests drive a browser for several minutes.
+	"TestWebScenario", "TestWebScale",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover",
 }

@@ -1,0 +1,56 @@
+package e2e_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// TestWebSecurity logs in with a browser and attacks the web console.
+func TestWebSecurity(t *testing.T) {
+	runPlaywright(harness.Up(t, devcluster.Options{Servers: 1}), "security")
+}
+
+// TestWebScenario manages machines, apps and users in a browser, and then kills the server that
+// serves the page.
+func TestWebScenario(t *testing.T) {
+	harness.NeedRoot(t)
+	busybox, err := exec.LookPath("busybox")
+	if err != nil {
+		t.Fatal(err)
+	}
+	runPlaywright(harness.Up(t, devcluster.Options{Servers: 3}), "scenario",
+		"ARGON_TEST_IMAGE="+harness.TinyImage(t), "ARGON_TEST_BUSYBOX="+busybox)
+}
+
+// TestWebScale lists 10,000 machines and uploads more than 4 GiB in a browser.
+func TestWebScale(t *testing.T) {
+	runPlaywright(harness.Up(t, devcluster.Options{Servers: 1}), "scale")
+}
+
+// runPlaywright runs web/tests/SPEC.spec.ts against the cluster's console IP.
+func runPlaywright(c *harness.Cluster, spec string, env ...string) {
+	t := c.T
+	t.Helper()
+	web := filepath.Join(harness.Root(t), "web")
+	playwright := filepath.Join(web, "node_modules", ".bin", "playwright")
+	if _, err := os.Stat(playwright); err != nil {
+		t.Skipf("Playwright is not installed (run make web-deps): %v", err)
+	}
+	cmd := exec.CommandContext(t.Context(), playwright, "test", "--max-failures=1", spec+".spec.ts")
+	cmd.Dir = web
+	cmd.Env = append(append(os.Environ(), env...),
+		"ARGON_TEST_URL=https://"+c.SetConsoleIP().String(),
+		"ARGON_TEST_BINARY="+harness.Binary(t),
+		"ARGON_TEST_CLUSTER_DIR="+c.Dir(),
+		"ARGON_TEST_SERVER_DIR="+c.S(1).Dir,
+		"ARGON_TEST_OUTPUT="+filepath.Join(web, "test-results", spec))
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	if err := cmd.Run(); err != nil {
+		t.Fatalf("run %s.spec.ts: %v", spec, err)
+	}
+}

@@ -1,0 +1,46 @@
+import { AccessService } from "@/gen/argon/v1/access_service_pb";
+import { AppService } from "@/gen/argon/v1/app_service_pb";
+import { AuthService } from "@/gen/argon/v1/auth_service_pb";
+import { CheckpointService } from "@/gen/argon/v1/checkpoint_service_pb";
+import { ClusterService } from "@/gen/argon/v1/cluster_service_pb";
+import { EventService } from "@/gen/argon/v1/event_service_pb";
+import { FirewallService } from "@/gen/argon/v1/firewall_service_pb";
+import { FloatingIPService } from "@/gen/argon/v1/floating_ip_service_pb";
+import { ImageService } from "@/gen/argon/v1/image_service_pb";
+import { MachineService } from "@/gen/argon/v1/machine_service_pb";
+import { MetricsService } from "@/gen/argon/v1/metrics_service_pb";
+import { NetworkService } from "@/gen/argon/v1/network_service_pb";
+import { NotifierService } from "@/gen/argon/v1/notifier_service_pb";
+import { SecretService } from "@/gen/argon/v1/secret_service_pb";
+import { ServerService } from "@/gen/argon/v1/server_service_pb";
+import { ShareService } from "@/gen/argon/v1/share_service_pb";
+import { SnapshotService } from "@/gen/argon/v1/snapshot_service_pb";
+import { StoreService } from "@/gen/argon/v1/store_service_pb";
+import { TaskService } from "@/gen/argon/v1/task_service_pb";
+import { VolumeService } from "@/gen/argon/v1/volume_service_pb";
+import { WatchService } from "@/gen/argon/v1/watch_service_pb";
+
+/** The descriptors of all RPCs that the console may call, by service. */
+export const rpc = {
+  access: AccessService.method,
+  app: AppService.method,
+  auth: AuthService.method,
+  checkpoint: CheckpointService.method,
+  cluster: ClusterService.method,
+  event: EventService.method,
+  firewall: FirewallService.method,
+  floatingIp: FloatingIPService.method,
+  image: ImageService.method,
+  machine: MachineService.method,
+  metrics: MetricsService.method,
+  network: NetworkService.method,
+  notifier: NotifierService.method,
+  secret: SecretService.method,
+  server: ServerService.method,
+  share: ShareService.method,
+  snapshot: SnapshotService.method,
+  store: StoreService.method,
+  task: TaskService.method,
+  volume: VolumeService.method,
+  watch: WatchService.method,
+};

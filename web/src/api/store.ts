@@ -1,0 +1,175 @@
+import { batch, computed, signal } from "@preact/signals";
+import { backOff, errorText, stream } from "@/api/client";
+import { rpc } from "@/api/rpc";
+import { hasRoles, refreshIdentity } from "@/api/session";
+import { type ProjectView } from "@/gen/argon/v1/access_service_pb";
+import { type AppView } from "@/gen/argon/v1/app_service_pb";
+import { type CheckpointView } from "@/gen/argon/v1/checkpoint_service_pb";
+import { type StatusResponse } from "@/gen/argon/v1/cluster_service_pb";
+import { type Event as ClusterEvent } from "@/gen/argon/v1/event_pb";
+import { type FirewallRuleView } from "@/gen/argon/v1/firewall_service_pb";
+import { type FloatingIPView } from "@/gen/argon/v1/floating_ip_service_pb";
+import { type Image } from "@/gen/argon/v1/image_pb";
+import { type MachineView } from "@/gen/argon/v1/machine_service_pb";
+import { type Meta } from "@/gen/argon/v1/meta_pb";
+import { type NetworkView } from "@/gen/argon/v1/network_service_pb";
+import { type SecretView } from "@/gen/argon/v1/secret_service_pb";
+import { type ServerView } from "@/gen/argon/v1/server_service_pb";
+import { type ShareView } from "@/gen/argon/v1/share_service_pb";
+import { type StoreView } from "@/gen/argon/v1/store_service_pb";
+import { type Task } from "@/gen/argon/v1/task_service_pb";
+import { type VolumeView } from "@/gen/argon/v1/volume_service_pb";
+import { type WatchClusterResponse } from "@/gen/argon/v1/watch_service_pb";
+import { compare } from "@/lib/format";
+import { currentProject } from "@/lib/router";
+
+/** The server sends a heartbeat every two seconds. */
+const silenceMs = 6000;
+const maxEvents = 200;
+
+export interface Named {
+  id: string;
+  name: string;
+  project: string;
+  meta: Meta;
+}
+
+/** A watched object: the catalog record, and the view with the fields that the server derives from it. */
+export interface Entry<View, Rec> extends Named {
+  view: View;
+  record: Rec;
+}
+
+/** The live objects of one kind. Changes become visible together when they are published. */
+class Collection<View, Rec extends { meta?: Meta }> {
+  private staged = new Map<string, Entry<View, Rec>>();
+  private dirty = false;
+  private published = signal(new Map(this.staged));
+  private sorted = computed(() => [...this.published.value.values()].sort((a, b) => compare(a.name, b.name)));
+
+  constructor(private recordOf: (view: View) => Rec | undefined) {}
+
+  get all() {
+    return this.sorted.value;
+  }
+
+  /** The objects of the project that is selected in the project switcher. */
+  get visible() {
+    return currentProject.value ? this.in(currentProject.value) : this.all;
+  }
+
+  in(project: string) {
+    return this.all.filter((entry) => entry.project === project);
+  }
+
+  get(id = "") {
+    return this.published.value.get(id);
+  }
+
+  find(name: string, project = "default") {
+    return this.all.find((entry) => entry.name === name && entry.project === project);
+  }
+
+  put(id: string, view: View) {
+    const record = this.recordOf(view);
+    if (!record?.meta) return;
+    const { meta } = record;
+    this.staged.set(id, { id, name: meta.name, project: meta.project || "default", meta, view, record });
+    this.dirty = true;
+  }
+
+  remove(id: string) {
+    if (this.staged.delete(id)) this.dirty = true;
+  }
+
+  clear() {
+    this.staged.clear();
+    this.dirty = true;
+  }
+
+  publish() {
+    if (this.dirty) this.published.value = new Map(this.staged);
+    this.dirty = false;
+  }
+}
+
+/** Every object that the user may read, by the cases of WatchedObject.view. */
+export const live = {
+  machine: new Collection((v: MachineView) => v.machine),
+  app: new Collection((v: AppView) => v.app),
+  share: new Collection((v: ShareView) => v),
+  volume: new Collection((v: VolumeView) => v.volume),
+  image: new Collection((v: Image) => v),
+  checkpoint: new Collection((v: CheckpointView) => v.checkpoint),
+  network: new Collection((v: NetworkView) => v.network),
+  floatingIp: new Collection((v: FloatingIPView) => v.floatingIp),
+  firewallRule: new Collection((v: FirewallRuleView) => v.rule),
+  secret: new Collection((v: SecretView) => v.secret),
+  server: new Collection((v: ServerView) => v.server),
+  store: new Collection((v: StoreView) => v.store),
+  project: new Collection((v: ProjectView) => v.project),
+  task: new Collection((v: Task) => v),
+};
+
+export type Live<Kind extends keyof typeof live> = (typeof live)[Kind]["all"][number];
+
+export const clusterStatus = signal<StatusResponse | undefined>(undefined);
+/** The latest events, newest first. */
+export const recentEvents = signal<ClusterEvent[]>([]);
+export const connection = signal<"connecting" | "live" | "disconnected">("connecting");
+/** Counts the completed initial syncs. Other streams restart when it changes. */
+export const syncCount = signal(0);
+
+export const names = (entries: Named[]) => entries.map((entry) => entry.name);
+export const serverName = (id?: string) => live.server.get(id)?.name ?? "";
+
+const collections = Object.values(live);
+
+function stage(response: WatchClusterResponse) {
+  for (const id of response.removedIds) collections.forEach((c) => c.remove(id));
+  // TypeScript cannot correlate the case of the union with the type of its value.
+  for (const { id, view } of response.objects) if (view.case) live[view.case].put(id, view.value as never);
+  if (response.status) clusterStatus.value = response.status;
+}
+
+/** Follows one stream until it ends or is silent. The previous data stays visible until the stream has synced. */
+async function watchOnce(abort: AbortSignal) {
+  const silence = new AbortController();
+  const arm = (ms: number) => setTimeout(() => silence.abort(), ms);
+  const signal = AbortSignal.any([abort, silence.signal]);
+  let timer = arm(silenceMs);
+  let events: ClusterEvent[] = [];
+  let synced = false;
+  try {
+    await refreshIdentity(signal); // The server aborts the stream when the user's roles change.
+    if (!hasRoles()) return;
+    collections.forEach((c) => c.clear());
+    for await (const response of stream(rpc.watch.watchCluster, {}, { signal })) {
+      synced ||= response.synced;
+      clearTimeout(timer);
+      timer = arm(synced ? silenceMs : 5 * silenceMs); // The initial messages are large.
+      stage(response);
+      if (response.events.length)
+        events = [...response.events, ...events].sort((a, b) => compare(b.id, a.id)).slice(0, maxEvents);
+      if (!synced) continue;
+      batch(() => {
+        collections.forEach((c) => c.publish());
+        recentEvents.value = events;
+        connection.value = "live";
+        if (response.synced) syncCount.value++;
+      });
+    }
+  } finally {
+    clearTimeout(timer);
+    silence.abort();
+  }
+}
+
+/** Keeps the collections current until it is aborted. */
+export async function watchCluster(abort: AbortSignal) {
+  while (!abort.aborted) {
+    await watchOnce(abort).catch((error) => console.warn("watch cluster:", errorText(error)));
+    connection.value = "disconnected";
+    await backOff(abort);
+  }
+}

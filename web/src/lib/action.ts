@@ -1,0 +1,220 @@
+import {
+  type DescMessage,
+  type DescMethod,
+  type DescMethodUnary,
+  type MessageInitShape,
+  type MessageShape,
+} from "@bufbuild/protobuf";
+import { type ComponentChildren } from "preact";
+import { call } from "@/api/client";
+import { isProjectScoped } from "@/api/session";
+import { live, type Named, names } from "@/api/store";
+import { type Amount, pairs, shellQuote } from "@/lib/format";
+import { lines, parseLabels, removedKeys } from "@/lib/parse";
+import { toast } from "@/ui/toast";
+
+/** Form input by field name. A checkbox is "on" or empty, and a list has one item on each line. */
+export type Values = Record<string, string>;
+
+/** An option's value, or its value and label. */
+export type Choice = string | [string, string];
+
+export interface Field {
+  label: string;
+  type?: "number" | "password" | "checkbox" | "list" | "document" | "file";
+  /** The initial input. A required select defaults to its first option. */
+  value?: string | Amount | boolean | string[];
+  /** The CLI flag with the same effect, without dashes. */
+  flag?: string;
+  /** Turns the field into a select, or into a group of checkboxes if the type is "list". */
+  options?: Choice[] | ((project: string) => Choice[]);
+  suggestions?: (project: string) => string[];
+  required?: boolean;
+  min?: number;
+  placeholder?: string;
+  hint?: string;
+  /** A heading that is shown before the field. */
+  section?: string;
+  /** Shows the field only if an earlier field has certain input. A hidden field is empty. */
+  when?: (values: Values) => unknown;
+  render?: (value: string, set: (value: string) => void) => ComponentChildren;
+}
+
+export interface Submission {
+  file?: File;
+  /** The losses that the server has listed and the user has confirmed. */
+  acceptedLosses: string[];
+  /** The names of the fields that the user has changed. */
+  changed: string[];
+  onProgress(text: string): void;
+}
+
+/** An operation that the user can start. It defines the button, the form and the equivalent command. */
+export interface Action {
+  label: string;
+  title?: string;
+  /** The RPC whose permission the user needs. */
+  method: DescMethod;
+  /** If this is unset and the RPC acts on a project, the form asks for the project. */
+  project?: string;
+  description?: ComponentChildren;
+  /** Says what the action destroys or interrupts. */
+  danger?: ComponentChildren;
+  fields?: Record<string, Field>;
+  /** The form changes an existing object, so the command has only the changed flags. */
+  edit?: boolean;
+  /** The action runs without a dialog. */
+  immediate?: boolean;
+  /** Returns the CLI arguments, without the flags of the fields. */
+  command(values: Values): string[];
+  /** Replaces the command if the action needs several commands. */
+  script?(values: Values): string;
+  /** Performs the action. Any content that it returns is shown as the result. */
+  run(values: Values, submission: Submission): Promise<ComponentChildren | void>;
+}
+
+/** Actions, with falsy entries for the actions that do not apply. */
+export type Actions = (Action | false | undefined)[];
+
+interface UnaryAction<I extends DescMessage, O extends DescMessage> extends Omit<Action, "run" | "method"> {
+  request(values: Values, submission: Submission): MessageInitShape<I> | Promise<MessageInitShape<I>>;
+  done?(response: MessageShape<O>, values: Values): ComponentChildren | void;
+}
+
+/** Defines an action that calls one RPC. */
+export function action<I extends DescMessage, O extends DescMessage>(
+  method: DescMethodUnary<I, O>,
+  spec: NoInfer<UnaryAction<I, O>>,
+): Action {
+  return {
+    ...spec,
+    method,
+    async run(values, submission) {
+      const project = isProjectScoped(method) ? values.project : undefined;
+      const response = await call(method, await spec.request(values, submission), { project });
+      (response as { warnings?: string[] }).warnings?.forEach((warning) => toast(warning, "warn"));
+      return spec.done?.(response, values);
+    },
+  };
+}
+
+interface Subject {
+  name: string;
+  project?: string;
+}
+
+/** Returns the defaults for an action with the command "argon NOUN VERB NAME". */
+export function on({ name, project }: Subject, label: string, command: string) {
+  return {
+    label,
+    title: `${label}: ${name}`,
+    project,
+    command: () => [...command.split(" "), name],
+    request: () => ({ name }),
+  };
+}
+
+/** Returns the defaults for an action with the command "argon NOUN rm NAME". */
+export function removal(subject: Subject, noun: string, danger: ComponentChildren) {
+  return {
+    ...on(subject, "Remove", `${noun} rm`),
+    title: `Remove ${noun} ${subject.name}`,
+    danger,
+    request: (_: Values, { acceptedLosses }: Submission) => ({ name: subject.name, acceptedLosses }),
+  };
+}
+
+/** Returns the defaults for an action with the command "argon NOUN create NAME". */
+export function creation(noun: string, label = `Create ${noun}`) {
+  return { label, command: (v: Values) => [noun, "create", v.name || "NAME"] };
+}
+
+export const nameField: Field = { label: "Name", required: true, hint: "Lowercase letters, digits and hyphens." };
+export const sizeField: Field = { label: "Size", flag: "size", required: true, value: "10GiB" };
+export const labelsField: Field = { label: "Labels", type: "list", flag: "label", hint: "One KEY=VALUE on each line." };
+export const replicasField: Field = {
+  label: "Replicas",
+  flag: "replicas",
+  options: ["1", "2", "3"],
+  placeholder: "Store default",
+};
+export const protectionField: Field = { label: "Deletion protection", type: "checkbox", flag: "deletion-protection" };
+export const storeField: Field = {
+  label: "Store",
+  flag: "store",
+  options: () => ["mirror", ...names(live.store.all)],
+  placeholder: "Cluster default",
+};
+export const networkField: Field = {
+  label: "Network",
+  flag: "network",
+  placeholder: "Project default",
+  options: (project) => [
+    ...new Set([...names(live.network.in(project)), ...(live.project.find(project)?.view.networks ?? [])]),
+  ],
+};
+
+/** Returns the parts of an action that edits an object's labels. */
+export function labelEditor(subject: Named, noun: string) {
+  const before = pairs(subject.meta.labels);
+  return {
+    ...on(subject, "Edit labels", `${noun} set`),
+    edit: true,
+    fields: { labels: { ...labelsField, value: before } },
+    command: (v: Values) => [
+      noun,
+      "set",
+      subject.name,
+      ...removedKeys(before, v.labels).flatMap((key) => ["--label", `${key}=`]),
+    ],
+    request: (v: Values) => ({
+      name: subject.name,
+      labels: parseLabels(v.labels),
+      removeLabels: removedKeys(before, v.labels),
+    }),
+  };
+}
+
+export function choices({ options = [] }: Field, project: string): [string, string][] {
+  return (typeof options === "function" ? options(project) : options).map((c) => (typeof c === "string" ? [c, c] : c));
+}
+
+export function initialValue({ value = "" }: Field): string {
+  if (typeof value === "boolean") return value ? "on" : "";
+  return Array.isArray(value) ? value.join("\n") : String(value);
+}
+
+/** Combines the user's input with the defaults. A select never keeps a value that it no longer offers. */
+export function resolveValues(fields: Record<string, Field>, input: Values, project = ""): Values {
+  const values: Values = { project };
+  for (const [name, field] of Object.entries(fields)) {
+    let value = input[name] ?? initialValue(field);
+    if (field.options && field.type !== "list") {
+      const offered = choices(field, values.project).map(([choice]) => choice);
+      if (!offered.includes(value)) value = (field.required && !field.placeholder && offered[0]) || "";
+    }
+    values[name] = !field.when || field.when(values) ? value : "";
+  }
+  return values;
+}
+
+function flagWords(field: Field, value: string, edit = false): string[] {
+  if (!field.flag || value === (edit ? initialValue(field) : "")) return [];
+  const flag = `--${field.flag}`;
+  if (field.type === "checkbox") return [value ? flag : `${flag}=false`];
+  if (field.type === "list") return lines(value).flatMap((item) => [flag, item]);
+  if (field.type === "password") return [flag]; // Such flags read standard input.
+  return [flag, field.type === "document" ? "FILE" : value];
+}
+
+/** Returns the shell command that has the same effect as submitting the form. */
+export function commandLine(action: Action, values: Values): string {
+  if (action.script) return action.script(values);
+  const words = action.command(values);
+  const flags = Object.entries(action.fields ?? {}).flatMap(([name, field]) =>
+    flagWords(field, values[name], action.edit),
+  );
+  if (isProjectScoped(action.method) && values.project !== "default") flags.push("--project", values.project);
+  const end = words.includes("--") ? words.indexOf("--") : words.length;
+  return ["argon", ...words.toSpliced(end, 0, ...flags)].map(shellQuote).join(" ");
+}

@@ -1,0 +1,50 @@
+export type Amount = number | bigint;
+
+const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+export function bytes(amount: Amount = 0): string {
+  let value = Number(amount);
+  let unit = 0;
+  for (; value >= 1024 && unit < units.length - 1; unit++) value /= 1024;
+  return `${Number(value.toFixed(value < 100 ? 1 : 0))} ${units[unit]}`;
+}
+
+/** Formats a size for a form field, without rounding. */
+export function exactSize(amount?: bigint): string {
+  if (amount === undefined) return "";
+  let unit = 0;
+  for (; amount && amount % 1024n === 0n && unit < units.length - 1; unit++) amount /= 1024n;
+  return `${amount}${units[unit]}`;
+}
+
+export const count = (n: number, noun: string) => `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
+export const compare = (a: string | Amount, b: string | Amount) => (a < b ? -1 : a > b ? 1 : 0);
+export const sum = <T>(items: T[], amount: (item: T) => Amount | undefined) =>
+  items.reduce((total, item) => total + Number(amount(item) ?? 0), 0);
+export const pairs = (labels: Record<string, string>) =>
+  Object.entries(labels)
+    .map(([k, v]) => `${k}=${v}`)
+    .sort();
+
+/** Returns the name of an enum value in lower case, such as "in sync". */
+export function enumName(values: Record<number, string>, value?: number): string {
+  return ((value && values[value]) || "unknown").toLowerCase().replaceAll("_", " ");
+}
+
+/** Formats a time that is the given number of seconds in the past, or in the future if it is negative. */
+export function relative(seconds: number): string {
+  for (const [unit, length] of [
+    ["d", 86400],
+    ["h", 3600],
+    ["min", 60],
+  ] as const) {
+    const n = Math.abs(seconds) / length;
+    if (n >= 1) return seconds > 0 ? `${Math.floor(n)} ${unit} ago` : `in ${Math.round(n)} ${unit}`;
+  }
+  return "now";
+}
+
+/** Quotes a word for a POSIX shell. */
+export function shellQuote(word: string): string {
+  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
+}

@@ -1,0 +1,197 @@
+import { rpc } from "@/api/rpc";
+import { userName } from "@/api/session";
+import { live, names } from "@/api/store";
+import { type RoleBinding, type UserSpec } from "@/gen/argon/v1/access_pb";
+import { type GroupView, type RoleView, type UserView } from "@/gen/argon/v1/access_service_pb";
+import { AccessRole } from "@/gen/argon/v1/permission_pb";
+import { action, type Actions, creation, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { count, enumName } from "@/lib/format";
+import { useQuery } from "@/lib/hooks";
+import { lines, parseEnum } from "@/lib/parse";
+import { currentProject } from "@/lib/router";
+import { disableTotp, setPassword } from "@/pages/access/account";
+import { col } from "@/ui/columns";
+import { List } from "@/ui/table";
+
+export const bindingName = (b: RoleBinding) =>
+  `${enumName(AccessRole, b.role)} of ${b.cluster ? "the cluster" : b.project}`;
+
+/** Returns a flag for each item that is in before but not in the list field after. */
+export const removalFlags = (flag: string, before: string[] = [], after: string) =>
+  before.filter((item) => !lines(after).includes(item)).flatMap((item) => [flag, item]);
+
+function userFields(groups: string[], spec?: UserSpec): Record<string, Field> {
+  return {
+    display_name: { label: "Display name", flag: "display-name", value: spec?.displayName },
+    groups: { label: "Groups", type: "list", flag: "group", options: groups, value: spec?.groups },
+  };
+}
+
+const userSpec = (v: Values) => ({ displayName: v.display_name, groups: lines(v.groups), disabled: !!v.disabled });
+
+function userActions({ user }: UserView, groups: string[]): Actions {
+  const name = user?.meta?.name ?? "";
+  const other = name !== userName();
+  return [
+    action(rpc.access.setUser, {
+      ...on({ name }, "Edit", "user set"),
+      edit: true,
+      fields: {
+        ...userFields(groups, user?.spec),
+        disabled: { label: "Disabled", type: "checkbox", flag: "disabled", value: user?.spec?.disabled },
+      },
+      command: (v) => ["user", "set", name, ...removalFlags("--remove-group", user?.spec?.groups, v.groups)],
+      request: (v, { changed }) => ({ name, spec: userSpec(v), updateMask: { paths: changed } }),
+    }),
+    !user?.oidc && setPassword(name),
+    other && user?.totpEnabled && disableTotp(name),
+    action(
+      rpc.access.removeUser,
+      removal({ name }, "user", "The user's roles, sessions, API tokens and client certificates are revoked."),
+    ),
+  ];
+}
+
+export function Users() {
+  const { data, error } = useQuery(rpc.access.listUsers, {});
+  const groups = useQuery(rpc.access.listGroups, {}).data?.groups.map((g) => g.group?.meta?.name ?? "") ?? [];
+  const add = action(rpc.access.createUser, {
+    label: "Create user",
+    fields: {
+      name: { label: "Name", required: true },
+      password: { label: "Password", type: "password", hint: "Leave empty for a user with API tokens only." },
+      ...userFields(groups),
+    },
+    command: (v) => ["user", "create", v.name || "NAME", ...(v.password ? [] : ["--no-password"])],
+    request: (v) => ({ name: v.name, password: v.password, spec: userSpec(v) }),
+  });
+  return (
+    <List<UserView>
+      label="users"
+      rows={data?.users}
+      error={error}
+      actions={[add]}
+      menu={(u) => userActions(u, groups)}
+      columns={[
+        col.text("Name", (u) => u.user?.meta?.name),
+        col.state((u) => (u.user?.spec?.disabled ? "disabled" : "active")),
+        col.text("Display name", (u) => u.user?.spec?.displayName),
+        col.text("Login", (u) =>
+          [u.hasPassword && "password", u.user?.totpEnabled && "TOTP", u.user?.oidc && "OIDC"]
+            .filter(Boolean)
+            .join(", "),
+        ),
+        col.tags("Groups", (u) => u.groups),
+        col.tags("Roles", (u) => u.roles.map(bindingName)),
+      ]}
+    />
+  );
+}
+
+const oidcGroups: Field = {
+  label: "Identity provider groups",
+  type: "list",
+  flag: "oidc-group",
+  hint: "One on each line. Their members belong to this group.",
+};
+
+function groupActions({ group, members }: GroupView): Actions {
+  const name = group?.meta?.name ?? "";
+  const mapped = group?.spec?.oidcGroups;
+  return [
+    action(rpc.access.setGroup, {
+      ...on({ name }, "Edit", "group set"),
+      edit: true,
+      fields: { oidc: { ...oidcGroups, value: mapped } },
+      command: (v) => ["group", "set", name, ...removalFlags("--remove-oidc-group", mapped, v.oidc)],
+      request: (v) => ({ name, spec: { oidcGroups: lines(v.oidc) }, updateMask: { paths: ["oidc_groups"] } }),
+    }),
+    action(
+      rpc.access.removeGroup,
+      removal({ name }, "group", `The group's roles are revoked from ${count(members.length, "member")}.`),
+    ),
+  ];
+}
+
+export function Groups() {
+  const { data, error } = useQuery(rpc.access.listGroups, {});
+  const add = action(rpc.access.createGroup, {
+    ...creation("group"),
+    fields: { name: nameField, oidc: oidcGroups },
+    request: (v) => ({ name: v.name, spec: { oidcGroups: lines(v.oidc) } }),
+  });
+  return (
+    <List<GroupView>
+      label="groups"
+      rows={data?.groups}
+      error={error}
+      actions={[add]}
+      menu={groupActions}
+      columns={[
+        col.text("Name", (g) => g.group?.meta?.name),
+        col.tags("Members", (g) => g.members),
+        col.tags("Identity provider groups", (g) => g.group?.spec?.oidcGroups),
+        col.tags("Roles", (g) => g.group?.spec?.roles.map(bindingName)),
+      ]}
+    />
+  );
+}
+
+const scopeFlags = (project?: string) => (project ? ["--project", project] : ["--cluster"]);
+
+const grant = () =>
+  action(rpc.access.grantRole, {
+    label: "Grant role",
+    fields: {
+      kind: { label: "Grant to", required: true, options: ["user", "group"] },
+      name: { label: "Name", required: true },
+      role: { label: "Role", required: true, options: ["viewer", "operator", "editor", "admin"] },
+      scope: {
+        label: "Project",
+        placeholder: "The whole cluster",
+        value: currentProject.value || live.project.all[0]?.name,
+        options: names(live.project.all),
+      },
+    },
+    command: (v) => ["role", "grant", v.role, `--${v.kind}`, v.name || "NAME", ...scopeFlags(v.scope)],
+    request: (v) => ({
+      [v.kind]: v.name,
+      binding: { role: parseEnum(AccessRole, v.role), project: v.scope, cluster: !v.scope },
+    }),
+  });
+
+const revoke = ({ user, group, binding }: RoleView) =>
+  binding &&
+  action(rpc.access.revokeRole, {
+    label: "Revoke",
+    project: binding.project,
+    danger: `${user || group} will no longer be ${bindingName(binding)}.`,
+    command: () => [
+      "role",
+      "revoke",
+      enumName(AccessRole, binding.role),
+      user ? "--user" : "--group",
+      user || group,
+      ...scopeFlags(binding.project),
+    ],
+    request: () => ({ user, group, binding }),
+  });
+
+export function Roles() {
+  const { data, error } = useQuery(rpc.access.listRoles, {});
+  return (
+    <List<RoleView>
+      label="roles"
+      rows={data?.roles}
+      error={error}
+      rowKey={(r) => [r.user, r.group, r.binding?.project].join()}
+      actions={[grant()]}
+      menu={(r) => [revoke(r)]}
+      columns={[
+        col.text("Name", (r) => r.user || r.group),
+        col.text("Kind", (r) => (r.user ? "user" : "group")),
+        col.text("Role", (r) => r.binding && bindingName(r.binding)),
+      ]}
+    />
+  );
+}

@@ -1,0 +1,83 @@
+import { rpc } from "@/api/rpc";
+import { type Live, live, type Named } from "@/api/store";
+import { DesiredState } from "@/gen/argon/v1/machine_pb";
+import { action, nameField, removal } from "@/lib/action";
+import { pathOf } from "@/lib/router";
+import { appActions, appMenu, runApp } from "@/pages/apps/actions";
+import { portNames } from "@/pages/machines/detail";
+import { col } from "@/ui/columns";
+import { Page, Tabs } from "@/ui/layout";
+import { List } from "@/ui/table";
+
+export function appState({ record, view }: Live<"app">): string {
+  if (record.desired === DesiredState.REMOVED) return "removing";
+  if (record.spec?.job && record.runEnded) return view.failed ? "failed" : "succeeded";
+  if (record.desired === DesiredState.STOPPED) return "stopped";
+  if (record.spec?.job) return record.run ? "running" : "scheduled";
+  if (record.updatePaused) return "paused";
+  if (record.updating) return "updating";
+  return view.healthy < view.desired ? "degraded" : "running";
+}
+
+function Apps({ jobs }: { jobs: boolean }) {
+  return (
+    <List<Live<"app">>
+      label={jobs ? "jobs" : "apps"}
+      rows={live.app.visible.filter((a) => !!a.record.spec?.job === jobs)}
+      actions={[runApp(jobs)]}
+      menu={(a) => [...appActions(a), ...appMenu(a)]}
+      columns={[
+        col.name((a) => pathOf("apps", a)),
+        col.state(appState),
+        col.project(),
+        jobs
+          ? col.text("Tasks done", (a) => `${a.view.done} of ${a.record.spec?.job?.tasks}`, 110)
+          : col.text("Healthy", (a) => `${a.view.healthy} of ${a.view.desired}`, 100),
+        col.text("Image", (a) => a.view.image),
+        jobs
+          ? col.text("Schedule", (a) => a.record.spec?.job?.schedule)
+          : col.tags("Ports", (a) => portNames(a.record.spec?.template?.ports)),
+        jobs && col.time("Next run", (a) => a.view.nextRun),
+        col.text("Problem", (a) => a.record.problem),
+      ]}
+    />
+  );
+}
+
+const setSecret = (secret?: Named) =>
+  action(rpc.secret.setSecret, {
+    label: secret ? "Set value" : "Set secret",
+    project: secret?.project,
+    description: "An existing value is replaced, and the instances that use it are updated.",
+    fields: {
+      name: { ...nameField, value: secret?.name },
+      value: { label: "Value", type: "document", flag: "file", required: true },
+    },
+    command: (v) => ["secret", "set", v.name || "NAME"],
+    request: (v) => ({ name: v.name, value: new TextEncoder().encode(v.value) }),
+  });
+
+function Secrets() {
+  return (
+    <List<Live<"secret">>
+      label="secrets"
+      rows={live.secret.visible}
+      actions={[setSecret()]}
+      columns={[
+        col.name(),
+        col.project(),
+        col.tags("Used by", (s) => [...s.view.apps, ...s.view.machines]),
+        col.time("Changed", (s) => s.record.values.at(-1)?.since),
+      ]}
+      menu={(s) => [setSecret(s), action(rpc.secret.removeSecret, removal(s, "secret", "The secret's value is lost."))]}
+    />
+  );
+}
+
+export function AppsPage() {
+  return (
+    <Page title="Apps">
+      <Tabs base="/apps" tabs={{ Services: <Apps jobs={false} />, Jobs: <Apps jobs />, Secrets: <Secrets /> }} />
+    </Page>
+  );
+}

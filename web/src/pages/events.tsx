@@ -1,0 +1,38 @@
+import { rpc } from "@/api/rpc";
+import { recentEvents } from "@/api/store";
+import { type Event as ClusterEvent, Severity } from "@/gen/argon/v1/event_pb";
+import { compare, enumName } from "@/lib/format";
+import { useQuery } from "@/lib/hooks";
+import { Badge, Failure, Time } from "@/ui/display";
+import { Card, Empty } from "@/ui/layout";
+
+export function EventFeed({ events }: { events: ClusterEvent[] }) {
+  if (!events.length) return <Empty>No events.</Empty>;
+  return (
+    <ul class="feed">
+      {events.map((e) => (
+        <li key={e.id}>
+          <span>
+            {e.severity > Severity.INFO && <Badge state={enumName(Severity, e.severity)} />}{" "}
+            {!e.message.includes(e.subjectName) && <strong>{e.subjectName}: </strong>}
+            {e.message}
+          </span>
+          <small>
+            <Time at={e.time} />
+          </small>
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+export function ObjectEvents({ kind, name, project }: { kind: string; name: string; project?: string }) {
+  const version = recentEvents.value.find((e) => e.subjectName === name)?.id;
+  const { data, error } = useQuery(rpc.event.listEvents, { kind, name }, { project, version });
+  return (
+    <Card title="Latest events">
+      <Failure error={error} />
+      {data && <EventFeed events={data.events.toSorted((a, b) => compare(b.id, a.id))} />}
+    </Card>
+  );
+}

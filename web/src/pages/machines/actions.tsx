@@ -1,0 +1,182 @@
+import { rpc } from "@/api/rpc";
+import { type Live, live, type Named } from "@/api/store";
+import { DesiredState, type Machine, MachineState } from "@/gen/argon/v1/machine_pb";
+import {
+  action,
+  type Actions,
+  type Field,
+  labelEditor,
+  nameField,
+  on,
+  protectionField,
+  removal,
+  type Values,
+} from "@/lib/action";
+import { bytes, enumName, exactSize } from "@/lib/format";
+import { useQuery } from "@/lib/hooks";
+import { parseSize } from "@/lib/parse";
+import { leave, pathOf } from "@/lib/router";
+import { Bullets, Failure } from "@/ui/display";
+
+export function machineState(machine?: Machine): string {
+  if (machine?.run?.desired === DesiredState.REMOVED) return "removing";
+  if (machine?.assignment?.migration) return "migrating";
+  if (machine?.status?.state === MachineState.RUNNING && machine.status.unhealthy) return "unhealthy";
+  return enumName(
+    MachineState,
+    machine?.status?.state ||
+      (machine?.run?.desired === DesiredState.RUNNING ? MachineState.PENDING : MachineState.STOPPED),
+  );
+}
+
+export function machineAddresses(machine?: Machine): string[] {
+  return [
+    ...new Set([
+      ...(machine?.spec?.networks.flatMap((nic) => nic.addresses) ?? []),
+      ...(machine?.status?.guest?.addresses ?? []),
+    ]),
+  ];
+}
+
+const forceField: Field = {
+  label: "Power off immediately",
+  type: "checkbox",
+  flag: "force",
+  hint: "Unsaved data in the guest is lost.",
+};
+const powerFields = (m: Named) => ({
+  description: "The guest is asked to shut down.",
+  fields: { force: forceField },
+  request: (v: Values) => ({ name: m.name, force: !!v.force }),
+});
+
+export const startMachine = (m: Named) =>
+  action(rpc.machine.startMachine, { ...on(m, "Start", "machine start"), immediate: true });
+export const stopMachine = (m: Named) =>
+  action(rpc.machine.stopMachine, { ...on(m, "Stop", "machine stop"), ...powerFields(m) });
+export const restartMachine = (m: Named) =>
+  action(rpc.machine.restartMachine, { ...on(m, "Restart", "machine restart"), ...powerFields(m) });
+
+export function removeMachine(m: Live<"machine">) {
+  const owned = (m.record.spec?.volumeIds ?? [])
+    .flatMap((id) => live.volume.get(id) ?? [])
+    .filter((v) => v.record.ownerMachineId === m.id);
+  const disks = (
+    <>
+      All data on these disks is lost, unless you keep them:
+      <Bullets items={owned.map((v) => `${v.name} (${bytes(v.record.sizeBytes)})`)} />
+    </>
+  );
+  return action(rpc.machine.removeMachine, {
+    ...removal(m, "machine", owned.length ? disks : "The machine's configuration and addresses are lost."),
+    fields: { force: forceField, keep: { label: "Keep the disks", type: "checkbox", flag: "keep-volumes" } },
+    request: (v, { acceptedLosses }) => ({ name: m.name, force: !!v.force, keepVolumes: !!v.keep, acceptedLosses }),
+    done: () => leave(pathOf("machines", m), "/machines"),
+  });
+}
+
+function MigrationTargets({ machine, value, set }: { machine: Named; value: string; set(server: string): void }) {
+  const { data, error } = useQuery(
+    rpc.machine.listMigrationTargets,
+    { name: machine.name },
+    { project: machine.project, refreshMs: 3000 },
+  );
+  const option = (server: string, note: string, disabled = false) => (
+    <label key={server} class="chip">
+      <input type="radio" name="target" checked={value === server} disabled={disabled} onChange={() => set(server)} />
+      {server || "Automatic"} <small class="end">{note}</small>
+    </label>
+  );
+  return (
+    <>
+      {option("", "The cluster chooses")}
+      {data?.targets.map((t) =>
+        option(
+          t.server,
+          t.obstacle || `${t.preferred ? "Best fit" : "Fits"}${t.zone && `, zone ${t.zone}`}`,
+          !!t.obstacle,
+        ),
+      )}
+      <Failure error={error} />
+    </>
+  );
+}
+
+const migrate = (m: Named) =>
+  action(rpc.machine.migrateMachine, {
+    ...on(m, "Migrate", "machine migrate"),
+    description: "The machine keeps running while its memory is copied.",
+    fields: {
+      to: {
+        label: "Target server",
+        flag: "to",
+        render: (value, set) => <MigrationTargets machine={m} value={value} set={set} />,
+      },
+    },
+    request: (v) => ({ name: m.name, toServer: v.to }),
+  });
+
+const edit = (m: Live<"machine">) =>
+  action(rpc.machine.setMachine, {
+    ...on(m, "Edit", "machine set"),
+    edit: true,
+    fields: {
+      cpus: { label: "vCPUs", type: "number", flag: "cpus", required: true, value: m.record.spec?.cpus },
+      memory_bytes: { label: "Memory", flag: "memory", required: true, value: exactSize(m.record.spec?.memoryBytes) },
+      protect: { ...protectionField, value: m.meta.deletionProtection },
+    },
+    request: (v, { changed }) => ({
+      name: m.name,
+      revision: m.meta.revision,
+      spec: { cpus: Number(v.cpus), memoryBytes: parseSize(v.memory_bytes) },
+      updateMask: { paths: changed.filter((name) => name !== "protect") },
+      deletionProtection: !!v.protect,
+    }),
+  });
+
+const copy = (m: Named) =>
+  action(rpc.machine.copyMachine, {
+    ...on(m, "Clone", "machine clone"),
+    fields: { name: nameField, linked: { label: "Linked clone", type: "checkbox", flag: "linked" } },
+    command: (v) => ["machine", "clone", m.name, v.name || "NAME"],
+    request: (v) => ({ name: m.name, copy: v.name, linked: !!v.linked }),
+    done: ({ notes }) => notes.length > 0 && <Bullets items={notes} />,
+  });
+
+export function powerActions(m: Live<"machine">): Actions {
+  if (m.record.assignment?.migration)
+    return [
+      action(rpc.machine.cancelMigration, {
+        ...on(m, "Cancel migration", "machine migrate --cancel"),
+        immediate: true,
+      }),
+    ];
+  switch (m.record.run?.desired) {
+    case DesiredState.RUNNING:
+      return [stopMachine(m), restartMachine(m), migrate(m)];
+    case DesiredState.SUSPENDED:
+      return [action(rpc.machine.resumeMachine, { ...on(m, "Resume", "machine resume"), immediate: true })];
+    default:
+      return [startMachine(m)];
+  }
+}
+
+export function machineMenu(m: Live<"machine">): Actions {
+  const running = machineState(m.record) === "running";
+  return [
+    edit(m),
+    action(rpc.machine.setMachine, labelEditor(m, "machine")),
+    copy(m),
+    running &&
+      action(rpc.machine.suspendMachine, {
+        ...on(m, "Suspend", "machine suspend"),
+        description: "The machine's memory is saved and freed.",
+      }),
+    running &&
+      action(rpc.machine.resetMachine, {
+        ...on(m, "Reset", "machine reset"),
+        danger: "The guest reboots without shutting down. Unsaved data is lost.",
+      }),
+    removeMachine(m),
+  ];
+}

@@ -1,0 +1,96 @@
+import { rpc } from "@/api/rpc";
+import { can } from "@/api/session";
+import { type Live, live, serverName } from "@/api/store";
+import { FailoverPolicy, Firmware, type PublishedPort } from "@/gen/argon/v1/machine_pb";
+import { Acceleration } from "@/gen/argon/v1/server_pb";
+import { bytes, count, enumName, pairs } from "@/lib/format";
+import { pathOf } from "@/lib/router";
+import { ObjectEvents } from "@/pages/events";
+import { machineAddresses, machineMenu, machineState, powerActions } from "@/pages/machines/actions";
+import { Checkpoints, MachineDisks, MachineNics, MachineSnapshots } from "@/pages/machines/devices";
+import { runningTasks, TaskTable } from "@/pages/tasks";
+import { WorkloadCharts } from "@/ui/charts";
+import { Facts, Notices, serverLink, Tags, Time } from "@/ui/display";
+import { Card, lazy, NotFound, Page, Tabs } from "@/ui/layout";
+
+const MachineScreen = lazy(async () => (await import("@/remote/screen")).MachineScreen);
+const SerialConsole = lazy(async () => (await import("@/remote/terminal")).SerialConsole);
+
+export const portNames = (ports: PublishedPort[] = []) =>
+  ports.map((p) => `${p.clusterPort}:${p.guestPort}${p.udp ? "/udp" : ""}`);
+
+function Summary({ machine }: { machine: Live<"machine"> }) {
+  const { spec, status, assignment } = machine.record;
+  const last = assignment?.lastMigration;
+  return (
+    <>
+      <Card title="Details">
+        <Facts
+          of={{
+            Server: serverLink(machine.view.serverName),
+            Project: machine.project,
+            Size: `${count(spec?.cpus ?? 0, "vCPU")}, ${bytes(spec?.memoryBytes)}`,
+            Hardware: [
+              spec?.model?.profile || "virtio",
+              Firmware[spec?.firmware || Firmware.BIOS],
+              status?.acceleration && Acceleration[status.acceleration],
+            ]
+              .filter(Boolean)
+              .join(", "),
+            "Failover policy": enumName(FailoverPolicy, spec?.onFailure || FailoverPolicy.RESTART),
+            "State changed": <Time at={status?.since} />,
+            "Guest OS": status?.guest?.os,
+            "Guest hostname": status?.guest?.hostname,
+            Addresses: <Tags items={machineAddresses(machine.record)} />,
+            "Published ports": <Tags items={portNames(spec?.ports)} />,
+            "Last migration":
+              last && (last.failure || `${serverName(last.fromServerId)} to ${serverName(last.toServerId)}`),
+            Labels: <Tags items={pairs(machine.meta.labels)} />,
+          }}
+        />
+      </Card>
+      <WorkloadCharts of={machine} />
+    </>
+  );
+}
+
+export function MachinePage({ project, name }: { project: string; name: string }) {
+  const machine = live.machine.find(name, project);
+  if (!machine) return <NotFound what={`Machine ${name}`} />;
+  const { view, record } = machine;
+  const mayConnect = can(rpc.machine.console, project);
+  return (
+    <Page
+      title={name}
+      parent={["Machines", "/machines"]}
+      state={machineState(record)}
+      actions={powerActions(machine)}
+      menu={machineMenu(machine)}
+    >
+      <Notices
+        tone="idle"
+        items={[
+          record.status?.reason,
+          ...view.activity,
+          ...view.pendingHotplug,
+          ...view.pendingRestart.map((change) => `At the next start: ${change}`),
+        ]}
+      />
+      <Notices items={[record.status?.devicesDetail, record.status?.limitsDetail, ...view.closedPorts]} />
+      <TaskTable tasks={runningTasks().filter((t) => t.record.subjectId === machine.id)} />
+      <Tabs
+        base={pathOf("machines", machine)}
+        tabs={{
+          Summary: <Summary machine={machine} />,
+          Screen: mayConnect && <MachineScreen machine={machine} />,
+          "Serial console": mayConnect && <SerialConsole machine={machine} />,
+          Disks: <MachineDisks machine={machine} />,
+          NICs: <MachineNics machine={machine} />,
+          Snapshots: <MachineSnapshots machine={machine} />,
+          Checkpoints: <Checkpoints machine={machine} />,
+          Events: <ObjectEvents kind="machine" name={name} project={project} />,
+        }}
+      />
+    </Page>
+  );
+}

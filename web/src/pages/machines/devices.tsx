@@ -1,0 +1,152 @@
+import { rpc } from "@/api/rpc";
+import { live, type Live } from "@/api/store";
+import { CheckpointPurpose, CheckpointState } from "@/gen/argon/v1/checkpoint_pb";
+import { type NetworkInterface } from "@/gen/argon/v1/machine_pb";
+import { Medium } from "@/gen/argon/v1/volume_pb";
+import { action, nameField, networkField, on, removal, sizeField, type Values } from "@/lib/action";
+import { enumName } from "@/lib/format";
+import { lines, parseSize } from "@/lib/parse";
+import { imagesOfFormat } from "@/pages/storage/images";
+import { freeVolumes, resizeVolume, Snapshots, volumeColumns } from "@/pages/storage/volumes";
+import { col } from "@/ui/columns";
+import { List } from "@/ui/table";
+
+interface Props {
+  machine: Live<"machine">;
+}
+
+const volumesOf = (m: Live<"machine">) => (m.record.spec?.volumeIds ?? []).flatMap((id) => live.volume.get(id) ?? []);
+
+export function MachineDisks({ machine }: Props) {
+  const { name, project } = machine;
+  const set = rpc.machine.setMachine;
+  const add = (v: Values) => ["machine", "disk", "add", name, v.name || "VOLUME"];
+  const detach = (volume: Live<"volume">) =>
+    volume.record.medium === Medium.CD
+      ? action(set, { ...on(machine, "Eject", "machine cd eject"), request: () => ({ name, ejectCd: true }) })
+      : action(set, {
+          ...on(volume, "Detach", `machine disk rm ${name}`),
+          danger: "The guest loses access to the disk. The volume is kept.",
+          request: () => ({ name, detach: [volume.name] }),
+        });
+  return (
+    <List
+      label="disks"
+      rows={volumesOf(machine)}
+      columns={volumeColumns()}
+      menu={(v) => [resizeVolume(v), detach(v)]}
+      actions={[
+        action(set, {
+          label: "Insert CD",
+          project,
+          fields: { image: { label: "ISO image", required: true, options: imagesOfFormat("iso") } },
+          command: (v) => ["machine", "cd", "insert", name, v.image],
+          request: (v) => ({ name, insertCd: v.image }),
+        }),
+        action(set, {
+          label: "Attach volume",
+          project,
+          fields: { name: { label: "Volume", required: true, options: freeVolumes } },
+          command: add,
+          request: (v) => ({ name, attach: [v.name] }),
+        }),
+        action(set, {
+          label: "Add disk",
+          project,
+          fields: { name: nameField, size: sizeField },
+          command: add,
+          request: (v) => ({ name, createDisks: [{ name: v.name, sizeBytes: parseSize(v.size) }] }),
+        }),
+      ]}
+    />
+  );
+}
+
+export function MachineNics({ machine }: Props) {
+  const { name, project } = machine;
+  const rows = machine.record.spec?.networks.map((nic, i) => ({
+    ...nic,
+    project,
+    name: machine.view.networkNames[i] || "user",
+  }));
+  return (
+    <List<NetworkInterface & { name: string; project: string }>
+      label="NICs"
+      rows={rows}
+      rowKey={(n) => n.mac}
+      columns={[
+        col.text("Network", (n) => n.name),
+        col.text("MAC address", (n) => n.mac),
+        col.tags("Addresses", (n) => n.addresses),
+      ]}
+      menu={(nic) => [
+        action(rpc.machine.setMachine, {
+          ...on(nic, "Remove NIC", `machine network rm ${name}`),
+          danger: "The machine loses its addresses and connections in this network.",
+          request: () => ({ name, leaveNetworks: [nic.name] }),
+        }),
+      ]}
+      actions={[
+        action(rpc.machine.setMachine, {
+          label: "Add NIC",
+          project,
+          fields: {
+            network: { label: "Network", required: true, options: networkField.options },
+            ip: { label: "IP address", placeholder: "Automatic" },
+          },
+          command: (v) => ["machine", "network", "add", name, v.network + (v.ip && `,ip=${v.ip}`)],
+          request: (v) => ({ name, joinNetworks: [{ networkId: v.network, addresses: lines(v.ip) }] }),
+        }),
+      ]}
+    />
+  );
+}
+
+export function MachineSnapshots({ machine }: Props) {
+  const take = action(rpc.snapshot.createSnapshot, {
+    label: "Take snapshot",
+    project: machine.project,
+    description: "All disks are captured at the same instant.",
+    fields: { name: nameField },
+    command: (v) => ["machine", "snapshot", machine.name, v.name || "NAME"],
+    request: (v) => ({ machine: machine.name, name: v.name }),
+  });
+  return <Snapshots volumes={volumesOf(machine)} machine={machine.name} actions={[take]} />;
+}
+
+export function Checkpoints({ machine }: Props) {
+  const { name } = machine;
+  return (
+    <List<Live<"checkpoint">>
+      label="checkpoints"
+      rows={live.checkpoint.all.filter((c) => c.record.machineId === machine.id)}
+      empty="No checkpoints. A checkpoint saves the memory and the disks of a running machine."
+      columns={[
+        col.name(),
+        col.state((c) => enumName(CheckpointState, c.record.state)),
+        col.text("Type", (c) => enumName(CheckpointPurpose, c.record.purpose), 110),
+        col.size("Stored", (c) => c.record.storedBytes),
+        col.time("Taken", (c) => c.record.taken),
+        col.text("Problem", (c) => c.record.reason || c.view.unusableReason),
+      ]}
+      menu={(c) => [
+        action(rpc.machine.resumeMachine, {
+          ...on(c, "Restore", `machine resume ${name} --from`),
+          danger: `Every change to the memory and disks of ${name} since this checkpoint is lost.`,
+          request: () => ({ name, checkpoint: c.name }),
+        }),
+        action(
+          rpc.checkpoint.removeCheckpoint,
+          removal(c, "checkpoint", "The saved memory and its disk snapshots are lost."),
+        ),
+      ]}
+      actions={[
+        action(rpc.machine.checkpointMachine, {
+          ...on(machine, "Take checkpoint", "machine checkpoint"),
+          fields: { name: { label: "Name", flag: "name", placeholder: "Automatic" } },
+          request: (v) => ({ name, checkpoint: v.name }),
+        }),
+      ]}
+    />
+  );
+}

@@ -1,0 +1,135 @@
+import { useState } from "preact/hooks";
+import { errorText } from "@/api/client";
+import { rpc } from "@/api/rpc";
+import { can } from "@/api/session";
+import { type Live, live, names } from "@/api/store";
+import { type Action, commandLine } from "@/lib/action";
+import { count, pairs } from "@/lib/format";
+import { currentProject, href, navigate, param, pathOf } from "@/lib/router";
+import {
+  machineAddresses,
+  machineMenu,
+  machineState,
+  powerActions,
+  removeMachine,
+  restartMachine,
+  startMachine,
+  stopMachine,
+} from "@/pages/machines/actions";
+import { Buttons } from "@/ui/actions";
+import { col } from "@/ui/columns";
+import { Notices, ParamSelect } from "@/ui/display";
+import { Page } from "@/ui/layout";
+import { List, type TableProps } from "@/ui/table";
+
+const maxNamed = 20;
+
+/** Applies an action to each machine in turn, and reports the machines for which it failed. */
+function bulk(machines: Live<"machine">[], single: (m: Live<"machine">) => Action, danger?: string): Action {
+  const first = single(machines[0]);
+  return {
+    ...first,
+    title: `${first.label} ${count(machines.length, "machine")}`,
+    immediate: false,
+    danger,
+    description:
+      names(machines.slice(0, maxNamed)).join(", ") +
+      (machines.length > maxNamed ? ` and ${machines.length - maxNamed} more` : ""),
+    script: (v) => machines.map((m) => commandLine(single(m), { ...v, project: m.project })).join("\n"),
+    async run(v, submission) {
+      const failures: string[] = [];
+      for (const [i, m] of machines.entries()) {
+        submission.onProgress(`${i + 1} of ${machines.length}`);
+        await single(m)
+          .run({ ...v, project: m.project }, submission)
+          .catch((error) => failures.push(`${m.name}: ${errorText(error)}`));
+      }
+      return (
+        failures.length > 0 && (
+          <>
+            <p>
+              {machines.length - failures.length} of {machines.length} succeeded.
+            </p>
+            <Notices tone="bad" items={failures} />
+          </>
+        )
+      );
+    },
+  };
+}
+
+export const machineColumns = (): TableProps<Live<"machine">>["columns"] => [
+  col.name((m) => pathOf("machines", m)),
+  col.state((m) => machineState(m.record)),
+  col.project(),
+  col.server((m) => m.view.serverName),
+  col.text("vCPUs", (m) => m.record.spec?.cpus, 75),
+  col.size("Memory", (m) => m.record.spec?.memoryBytes),
+  {
+    title: "Address",
+    width: 140,
+    value: (m) => machineAddresses(m.record).join(" "),
+    cell: (m) => machineAddresses(m.record)[0],
+  },
+  col.tags("Labels", (m) => pairs(m.meta.labels)),
+];
+
+function Toolbar({ selected }: { selected: Live<"machine">[] }) {
+  return (
+    <>
+      <ParamSelect
+        name="state"
+        label="State"
+        options={[["", "All states"], "running", "stopped", "suspended", "pending", "migrating", "paused", "failed"]}
+      />
+      <ParamSelect name="server" label="Server" options={[["", "All servers"], ...names(live.server.all)]} />
+      <div class="row end">
+        {selected.length ? (
+          <>
+            <span class="muted">{selected.length} selected</span>
+            <Buttons
+              actions={[
+                bulk(selected, startMachine),
+                bulk(selected, stopMachine),
+                bulk(selected, restartMachine),
+                bulk(
+                  selected,
+                  removeMachine,
+                  "All data on the disks that were created with these machines is lost, unless you keep the disks.",
+                ),
+              ]}
+            />
+          </>
+        ) : (
+          <button
+            class="primary"
+            disabled={!can(rpc.machine.createMachine, currentProject.value)}
+            onClick={() => navigate(href("/machines/new"))}
+          >
+            Create machine
+          </button>
+        )}
+      </div>
+    </>
+  );
+}
+
+export function MachinesPage() {
+  const [keys, set] = useState(new Set<string>());
+  const [state, server] = [param("state"), param("server")];
+  const rows = live.machine.visible.filter(
+    (m) => (!state || machineState(m.record) === state) && (!server || m.view.serverName === server),
+  );
+  return (
+    <Page title="Machines">
+      <List
+        label="machines"
+        rows={rows}
+        columns={machineColumns()}
+        selection={{ keys, set }}
+        menu={(m) => [...powerActions(m), ...machineMenu(m)]}
+        toolbar={(matching) => <Toolbar selected={matching.filter((m) => keys.has(m.id))} />}
+      />
+    </Page>
+  );
+}

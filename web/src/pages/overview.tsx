@@ -1,0 +1,159 @@
+import { rpc } from "@/api/rpc";
+import { can } from "@/api/session";
+import { clusterStatus, type Live, live, recentEvents } from "@/api/store";
+import { ClusterState, type StatusResponse, type Survivability } from "@/gen/argon/v1/cluster_service_pb";
+import { MachineState } from "@/gen/argon/v1/machine_pb";
+import { StoreHealth } from "@/gen/argon/v1/store_pb";
+import { VolumeHealth } from "@/gen/argon/v1/volume_service_pb";
+import { count, enumName } from "@/lib/format";
+import { currentProject, href, pathOf } from "@/lib/router";
+import { appState } from "@/pages/apps/list";
+import { EventFeed } from "@/pages/events";
+import { machineState } from "@/pages/machines/actions";
+import { serverColumns, serversByZone, serverState } from "@/pages/servers/list";
+import { VolumeActivity, volumeState } from "@/pages/storage/volumes";
+import { runningTasks, TaskProgress } from "@/pages/tasks";
+import { Link, Notices, type Tone, toneOf } from "@/ui/display";
+import { Card, Empty, Page } from "@/ui/layout";
+import { Table } from "@/ui/table";
+
+const maxListed = 8;
+
+const needsAttention = (state: string) => ["warn", "bad"].includes(toneOf(state));
+
+/** Summarizes the cluster's health in one sentence. */
+function health(status: StatusResponse): [Tone, string] {
+  if (status.state !== ClusterState.READY)
+    return ["bad", `The cluster is not ready: ${status.detail || enumName(ClusterState, status.state)}.`];
+  const volumes = (health: VolumeHealth) => live.volume.visible.filter((v) => v.view.health === health);
+  const checks: [unknown[], string, string, Tone][] = [
+    [live.server.all.filter((s) => !s.view.alive), "server", "down", "bad"],
+    [volumes(VolumeHealth.UNAVAILABLE), "volume", "unavailable", "bad"],
+    [volumes(VolumeHealth.DEGRADED), "volume", "degraded", "warn"],
+    [
+      live.store.all.filter((s) => needsAttention(enumName(StoreHealth, s.record.status?.health))),
+      "store",
+      "unhealthy",
+      "warn",
+    ],
+    [live.machine.visible.filter((m) => needsAttention(machineState(m.record))), "machine", "unable to run", "warn"],
+    [live.app.visible.filter((a) => needsAttention(appState(a))), "app", "unhealthy", "warn"],
+  ];
+  const failed = checks.filter(([items]) => items.length);
+  const clauses = failed.map(
+    ([{ length }, noun, state]) => `${count(length, noun)} ${length === 1 ? "is" : "are"} ${state}`,
+  );
+  if (failed.length) return [failed[0][3], `${new Intl.ListFormat("en").format(clauses)}.`];
+  if (status.warnings.length) return ["warn", `All servers are up, with ${count(status.warnings.length, "warning")}.`];
+  return ["good", "All servers are up, and all workloads and volumes are healthy."];
+}
+
+function Stat({ label, to, states, good }: { label: string; to: string; states: string[]; good: string }) {
+  return (
+    <a class="card" href={href(to)}>
+      <span class="muted">{label}</span>
+      <span>
+        <strong>{states.filter((s) => s === good).length}</strong>{" "}
+        <span class="muted">
+          of {states.length} {good}
+        </span>
+      </span>
+    </a>
+  );
+}
+
+function NextFailure({ of }: { of: Survivability }) {
+  const servers = live.server.all.filter((s) => s.view.alive);
+  const load = (s: Live<"server">) => s.view.machines + s.view.instances;
+  const busiest = servers.toSorted((a, b) => load(b) - load(a)).at(0);
+  const risks = servers.flatMap((s) => s.view.shutdownRisks.map((risk) => `Without ${s.name}: ${risk}`));
+  return (
+    <Card title="Cost of the next failure">
+      <p class={`dot ${of.servers ? "good" : "warn"}`}>
+        {of.servers
+          ? `The cluster survives the loss of any ${count(of.servers, "server")}`
+          : "The next server failure can cause an outage"}
+        {of.detail && ` (${of.detail})`}.
+      </p>
+      {busiest && load(busiest) > 0 && (
+        <p class="muted">
+          Losing {busiest.name}, the busiest server, interrupts {count(load(busiest), "workload")} and takes{" "}
+          {count(busiest.view.replicas, "replica")} offline.
+        </p>
+      )}
+      <Notices
+        items={[
+          ...of.criticalZones.map((zone) => `The cluster does not survive the loss of zone ${zone}.`),
+          ...risks,
+        ].slice(0, maxListed)}
+      />
+      {can(rpc.cluster.simulate) && <Link to="/servers/what-if">Simulate a failure</Link>}
+    </Card>
+  );
+}
+
+function Repairs() {
+  const volumes = live.volume.visible.filter((v) => v.view.activity.length || v.view.health === VolumeHealth.DEGRADED);
+  const items = [
+    ...volumes.map((v) => (
+      <li>
+        <Link to={pathOf("volumes", v)}>{v.name}</Link>
+        <span>
+          <VolumeActivity volume={v} />
+        </span>
+      </li>
+    )),
+    ...runningTasks().map((t) => (
+      <li>
+        <Link to="/tasks">{t.record.description}</Link>
+        <TaskProgress task={t.record} />
+      </li>
+    )),
+  ];
+  return (
+    <Card title="Running repairs and tasks">
+      {items.length ? <ul class="feed">{items.slice(0, maxListed)}</ul> : <Empty>No repair or task is running.</Empty>}
+      {items.length > maxListed && <small>and {items.length - maxListed} more</small>}
+    </Card>
+  );
+}
+
+export function OverviewPage() {
+  const status = clusterStatus.value;
+  if (!status) return null;
+  const [tone, sentence] = health(status);
+  const events = recentEvents.value.filter(
+    (e) => e.kind !== "audit" && (!currentProject.value || (e.project || "default") === currentProject.value),
+  );
+  return (
+    <Page title="Overview">
+      <p class={`headline dot ${tone}`} role="status">
+        {sentence}
+      </p>
+      <Notices items={status.warnings} />
+      <div class="stats">
+        <Stat label="Servers" to="/servers" states={live.server.all.map(serverState)} good="up" />
+        <Stat
+          label="Machines"
+          to="/machines"
+          states={live.machine.visible.map((m) => enumName(MachineState, m.record.status?.state))}
+          good="running"
+        />
+        <Stat label="Apps" to="/apps" states={live.app.visible.map(appState)} good="running" />
+        <Stat label="Volumes" to="/storage" states={live.volume.visible.map(volumeState)} good="healthy" />
+      </div>
+      <Card title="Servers by zone">
+        <Table label="servers" rows={serversByZone()} columns={serverColumns()} />
+      </Card>
+      <div class="split">
+        <div class="stack">
+          {status.survivability && <NextFailure of={status.survivability} />}
+          <Repairs />
+        </div>
+        <Card title="Live events">
+          <EventFeed events={events.slice(0, 10)} />
+        </Card>
+      </div>
+    </Page>
+  );
+}

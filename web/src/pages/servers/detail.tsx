@@ -1,0 +1,129 @@
+import { useMemo } from "preact/hooks";
+import { stream } from "@/api/client";
+import { rpc } from "@/api/rpc";
+import { can } from "@/api/session";
+import { type Live, live } from "@/api/store";
+import { Role } from "@/gen/argon/v1/server_pb";
+import { action, type Actions, labelEditor, on, removal } from "@/lib/action";
+import { bytes, count, enumName, pairs } from "@/lib/format";
+import { lines, parseEnum } from "@/lib/parse";
+import { leave } from "@/lib/router";
+import { ObjectEvents } from "@/pages/events";
+import { powerActions } from "@/pages/machines/actions";
+import { machineColumns } from "@/pages/machines/list";
+import { seesCluster, serverState } from "@/pages/servers/list";
+import { Disks } from "@/pages/storage/page";
+import { ServerCharts } from "@/ui/charts";
+import { Bullets, Facts, Notices, Tags } from "@/ui/display";
+import { Card, NotFound, Page, Tabs } from "@/ui/layout";
+import { Log, type LogSource } from "@/ui/log";
+import { List } from "@/ui/table";
+
+const roleNames = (server: Live<"server">) => server.record.roles.map((role) => enumName(Role, role));
+
+export function serverActions(server: Live<"server">): Actions {
+  const { name, view } = server;
+  return [
+    server.record.drain
+      ? action(rpc.server.activateServer, { ...on(server, "Activate", "server activate"), immediate: true })
+      : action(rpc.server.drainServer, {
+          ...on(server, "Drain", "server drain"),
+          description: "The workloads move to other servers.",
+          danger: view.shutdownRisks.length > 0 && <Bullets items={view.shutdownRisks} />,
+          fields: {
+            evacuate: { label: "Also move replicas and images", type: "checkbox", flag: "evacuate" },
+            downtime: { label: "Allow downtime", type: "checkbox", flag: "allow-downtime" },
+          },
+          request: (v) => ({ name, evacuate: !!v.evacuate, allowDowntime: !!v.downtime }),
+        }),
+    action(rpc.server.setServerRoles, {
+      ...on(server, "Edit roles", "server set"),
+      edit: true,
+      fields: {
+        roles: { label: "Roles", type: "list", options: ["compute", "store", "vote"], value: roleNames(server) },
+      },
+      command: (v) => ["server", "set", name, "--roles", lines(v.roles).join()],
+      request: (v) => ({ name, roles: lines(v.roles).map((role) => parseEnum(Role, role)) }),
+    }),
+    action(rpc.server.setServer, labelEditor(server, "server")),
+    action(rpc.server.removeServer, {
+      ...removal(
+        server,
+        "server",
+        <>
+          The server leaves the cluster with its {count(view.replicas, "replica")}.<Bullets items={view.removalRisks} />
+        </>,
+      ),
+      fields: { force: { label: "The server is permanently lost", type: "checkbox", flag: "force" } },
+      request: (v) => ({ name, force: !!v.force }),
+      done: () => leave(`/servers/all/${name}`, "/servers"),
+    }),
+  ];
+}
+
+function serverLog(server: string): LogSource {
+  let cursor = "";
+  return async function* (signal) {
+    for await (const r of stream(
+      rpc.server.readLog,
+      { server, follow: true, cursor, lines: cursor ? 0 : 500 },
+      { signal },
+    )) {
+      cursor = r.cursor;
+      yield r.lines.map((text) => ({ text }));
+    }
+  };
+}
+
+const Logs = ({ name }: { name: string }) => <Log source={useMemo(() => serverLog(name), [name])} />;
+
+export function ServerPage({ name }: { name: string }) {
+  const server = live.server.find(name);
+  if (!server) return <NotFound what={`Server ${name}`} />;
+  const { record, view } = server;
+  const summary = (
+    <>
+      <Card title="Details">
+        <Facts
+          of={{
+            Address: record.address,
+            Zone: record.zone,
+            Roles: roleNames(server).join(", "),
+            CPUs: record.capacity?.cpus,
+            Memory: record.capacity && bytes(record.capacity.memoryBytes),
+            Version: record.version,
+            Labels: <Tags items={pairs(server.meta.labels)} />,
+          }}
+        />
+      </Card>
+      {seesCluster() && <ServerCharts name={name} />}
+    </>
+  );
+  return (
+    <Page title={name} parent={["Servers", "/servers"]} state={serverState(server)} actions={serverActions(server)}>
+      <Notices items={[record.directoryProblem]} />
+      {view.draining.length > 0 && (
+        <Card title="Still on this server">
+          <Bullets items={view.draining} />
+        </Card>
+      )}
+      <Tabs
+        base={`/servers/all/${name}`}
+        tabs={{
+          Summary: summary,
+          Machines: (
+            <List
+              label="machines"
+              rows={live.machine.visible.filter((m) => m.view.serverName === name)}
+              columns={machineColumns()}
+              menu={powerActions}
+            />
+          ),
+          Disks: seesCluster() && <Disks servers={[server]} />,
+          Logs: can(rpc.server.readLog) && <Logs name={name} />,
+          Events: seesCluster() && <ObjectEvents kind="server" name={name} />,
+        }}
+      />
+    </Page>
+  );
+}

@@ -1,0 +1,164 @@
+import { rpc } from "@/api/rpc";
+import { identity } from "@/api/session";
+import { type Live, live, names } from "@/api/store";
+import { Balance } from "@/gen/argon/v1/cluster_pb";
+import {
+  type BalanceMove,
+  type SimulateResponse,
+  type SimulateResponse_Summary,
+} from "@/gen/argon/v1/cluster_service_pb";
+import { action } from "@/lib/action";
+import { bytes, compare, enumName } from "@/lib/format";
+import { useQuery } from "@/lib/hooks";
+import { lines } from "@/lib/parse";
+import { serverActions } from "@/pages/servers/detail";
+import { col } from "@/ui/columns";
+import { Copyable, Facts, Failure, Notices, Time } from "@/ui/display";
+import { Form } from "@/ui/form";
+import { Card, Page, Tabs } from "@/ui/layout";
+import { type Column, List, Table } from "@/ui/table";
+
+/** Reports whether the user has a cluster role. Other users get no usage figures of servers. */
+export const seesCluster = () => Boolean(identity.value?.clusterRole);
+export const serversByZone = () => live.server.all.toSorted((a, b) => compare(a.record.zone, b.record.zone));
+
+export function serverState({ view, record }: Live<"server">): string {
+  if (!view.alive) return "down";
+  if (!record.drain) return "up";
+  return view.draining.length ? "draining" : "drained";
+}
+
+export function serverColumns(): Column<Live<"server">>[] {
+  const basic: Column<Live<"server">>[] = [
+    col.name((s) => `/servers/all/${s.name}`),
+    col.text("Zone", (s) => s.record.zone, 100),
+    col.state(serverState),
+  ];
+  if (!seesCluster()) return basic;
+  return [
+    ...basic,
+    col.text("Workloads", (s) => s.view.machines + s.view.instances, 100),
+    col.meter(
+      "CPUs busy",
+      ({ record: { capacity, busyPercent } }) => [((capacity?.cpus ?? 0) * busyPercent) / 100, capacity?.cpus],
+      String,
+    ),
+    col.meter("Memory allocated", (s) => [s.view.allocated?.memoryBytes, s.record.capacity?.memoryBytes]),
+    col.meter("Disk used", ({ view: { usage } }) => [usage && usage.totalBytes - usage.freeBytes, usage?.totalBytes]),
+  ];
+}
+
+function Rebalancing() {
+  const { data, error } = useQuery(rpc.cluster.showBalance, {}, { refreshMs: 10_000 });
+  const run = action(rpc.cluster.runBalance, {
+    label: "Rebalance now",
+    description: "The proposed moves start regardless of the rebalancing mode.",
+    command: () => ["balance", "run"],
+    request: () => ({}),
+    done: (r) => r.blockedReason,
+  });
+  return (
+    <>
+      <Failure error={error} />
+      <Notices items={[data?.blockedReason]} />
+      <Card title="Balance" actions={[run]}>
+        <Facts
+          of={{
+            Mode: data && (data.balance ? enumName(Balance, data.balance) : "replicas and opted-in machines"),
+            "Imbalance score": data?.score.toFixed(1),
+            "Score after the moves": data?.scoreAfter.toFixed(1),
+            Started: <Time at={data?.running} />,
+          }}
+        />
+      </Card>
+      <Table<BalanceMove>
+        label="proposed moves"
+        rows={data?.moves}
+        rowKey={(m) => [m.machineName, m.volumeName, m.imageName, m.fromServerName].join()}
+        columns={[
+          col.text("Object", (m) => m.machineName || m.volumeName || m.imageName),
+          col.state((m) => (m.inProgress ? "moving" : "proposed")),
+          col.text("From", (m) => m.fromServerName),
+          col.text("To", (m) => m.toServerName),
+          col.size("Data", (m) => m.bytes),
+          col.text("Note", (m) => m.skipReason || m.violatedRule),
+        ]}
+      />
+    </>
+  );
+}
+
+function Prediction({ of: { before, after, copiedBytes, waiting, volumes } }: { of: SimulateResponse }) {
+  const change = (key: keyof SimulateResponse_Summary) =>
+    [before, after].map((s) => Math.round(Number(s?.[key]))).join(" → ");
+  return (
+    <>
+      <Facts
+        of={{
+          Servers: change("servers"),
+          "Workloads running": change("running"),
+          "Workloads waiting": change("waiting"),
+          "Volumes degraded": change("volumesDegraded"),
+          "Volumes unavailable": change("volumesUnavailable"),
+          "Memory allocated (%)": change("memoryPercent"),
+          "Disk allocated (%)": change("diskPercent"),
+          "Data to copy": bytes(copiedBytes),
+        }}
+      />
+      <Notices items={[...waiting, ...volumes].map((p) => `${p.name}: ${p.reason}`)} />
+    </>
+  );
+}
+
+const simulate = () =>
+  action(rpc.cluster.simulate, {
+    label: "Simulate",
+    description: "Predicts the effect of losing or adding servers. Nothing is changed.",
+    fields: {
+      lose: {
+        label: "Servers and zones that fail",
+        type: "list",
+        flag: "lose",
+        options: [...new Set([...names(live.server.all), ...live.server.all.flatMap((s) => s.record.zone || [])])],
+      },
+      add: { label: "Servers to add", type: "number", min: 0, flag: "add" },
+    },
+    command: () => ["sim"],
+    request: (v) => ({ lose: lines(v.lose), add: Number(v.add) }),
+    done: (r) => <Prediction of={r} />,
+  });
+
+export function ServersPage() {
+  const add = action(rpc.cluster.createToken, {
+    label: "Add server",
+    description: "Creates a join token that is valid for one hour.",
+    command: () => ["token", "create"],
+    request: () => ({}),
+    done: (r) => (
+      <>
+        <p>Run this command on the new server:</p>
+        <Copyable text={r.installCommand || `argon join ${r.address} ${r.token}`} />
+      </>
+    ),
+  });
+  return (
+    <Page title="Servers">
+      <Tabs
+        base="/servers"
+        tabs={{
+          Servers: (
+            <List
+              label="servers"
+              rows={serversByZone()}
+              columns={serverColumns()}
+              menu={serverActions}
+              actions={[add]}
+            />
+          ),
+          Rebalancing: seesCluster() && <Rebalancing />,
+          "What if": seesCluster() && <Form action={simulate()} />,
+        }}
+      />
+    </Page>
+  );
+}

@@ -1,0 +1,189 @@
+import { rpc } from "@/api/rpc";
+import { type Live, live, names } from "@/api/store";
+import { type DiskView } from "@/gen/argon/v1/server_service_pb";
+import { StoreHealth } from "@/gen/argon/v1/store_pb";
+import {
+  action,
+  type Actions,
+  creation,
+  nameField,
+  networkField,
+  on,
+  removal,
+  replicasField,
+  sizeField,
+  storeField,
+} from "@/lib/action";
+import { enumName, exactSize } from "@/lib/format";
+import { lines, parseSize } from "@/lib/parse";
+import { machineState } from "@/pages/machines/actions";
+import { seesCluster } from "@/pages/servers/list";
+import { Images } from "@/pages/storage/images";
+import { Snapshots, Volumes } from "@/pages/storage/volumes";
+import { col } from "@/ui/columns";
+import { Bullets } from "@/ui/display";
+import { Page, Tabs } from "@/ui/layout";
+import { List } from "@/ui/table";
+
+function shareActions(share: Live<"share">): Actions {
+  const { name, project, view } = share;
+  return [
+    action(rpc.share.setShare, {
+      label: "Resize",
+      project,
+      fields: { size: { label: "Size", required: true, value: exactSize(view.spec?.sizeBytes) } },
+      command: (v) => ["share", "resize", name, v.size],
+      request: (v) => ({ name, spec: { sizeBytes: parseSize(v.size) } }),
+    }),
+    action(rpc.share.createShareSnapshot, {
+      label: "Take snapshot",
+      project,
+      fields: { name: nameField },
+      command: (v) => ["share", "snapshot", name, v.name || "NAME"],
+      request: (v) => ({ name, snapshot: v.name }),
+    }),
+    action(rpc.share.removeShare, removal(share, "share", "All files and snapshots in the share are lost.")),
+  ];
+}
+
+function Shares() {
+  const add = action(rpc.share.createShare, {
+    ...creation("share"),
+    fields: { name: nameField, size: sizeField, replicas: replicasField, store: storeField, network: networkField },
+    request: (v) => ({
+      name: v.name,
+      spec: { sizeBytes: parseSize(v.size), replicas: Number(v.replicas), store: v.store, networkId: v.network },
+    }),
+  });
+  return (
+    <List<Live<"share">>
+      label="shares"
+      rows={live.share.visible}
+      actions={[add]}
+      menu={shareActions}
+      columns={[
+        col.name(),
+        col.state((s) => machineState(s.view.fileServer?.machine)),
+        col.project(),
+        col.meter("Used", (s) => [s.view.usage?.usedBytes, s.view.spec?.sizeBytes]),
+        col.text("Address", (s) => s.view.addresses[0]),
+        col.tags("Used by", (s) => s.view.users),
+        col.tags("Snapshots", (s) => s.view.snapshots),
+        col.text("Problem", (s) => s.view.problem),
+      ]}
+    />
+  );
+}
+
+const diskName = (d: DiskView) => d.disk?.name || "main";
+
+export function Disks({ servers }: { servers: Live<"server">[] }) {
+  const add = action(rpc.server.addDisk, {
+    label: "Add disk",
+    danger: "An empty block device is formatted.",
+    fields: {
+      server: { label: "Server", required: true, options: names(servers) },
+      path: { label: "Device or directory", required: true },
+      class: { label: "Class", flag: "class" },
+      store: { label: "Ceph store", flag: "store", options: names(live.store.all) },
+    },
+    command: (v) => ["disk", "add", v.server, v.path || "PATH"],
+    request: (v) => ({ server: v.server, path: v.path, class: v.class, store: v.store }),
+    done: (r) => <Bullets items={[r.found, ...r.adoptions]} />,
+  });
+  const remove = (d: DiskView) =>
+    action(rpc.server.setDisk, {
+      ...on({ name: diskName(d) }, "Remove", `disk rm ${d.server}`),
+      danger: "The disk's replicas move to other disks, and its capacity is no longer available.",
+      request: () => ({ name: d.server, disk: diskName(d), leaving: true }),
+    });
+  return (
+    <List<DiskView>
+      label="disks"
+      rows={servers.flatMap((s) => s.view.disks)}
+      rowKey={(d) => `${d.server}/${diskName(d)}`}
+      actions={[add]}
+      menu={(d) => [remove(d)]}
+      columns={[
+        col.text("Disk", diskName, 100),
+        col.server((d) => d.server),
+        col.state((d) =>
+          !live.server.find(d.server)?.view.alive
+            ? "down"
+            : d.disk?.problem
+              ? "failed"
+              : d.disk?.leaving
+                ? "evacuating"
+                : "healthy",
+        ),
+        col.meter("Used", ({ usage }) => [usage && usage.totalBytes - usage.freeBytes, usage?.totalBytes]),
+        col.text("Replicas", (d) => d.replicas, 85),
+        col.text("Path", (d) => d.disk?.path),
+        col.tags("Only copy of", (d) => d.volumesLostOnFailure),
+        col.text("Problem", (d) => d.disk?.problem),
+      ]}
+    />
+  );
+}
+
+function Stores() {
+  const add = action(rpc.store.createStore, {
+    ...creation("store", "Create Ceph store"),
+    danger: "The devices are formatted.",
+    fields: {
+      name: nameField,
+      replicas: replicasField,
+      disks: { label: "Devices", type: "list", flag: "disk", required: true, hint: "One SERVER:PATH on each line." },
+    },
+    request: (v) => ({ name: v.name, spec: { disks: lines(v.disks), replicas: Number(v.replicas) } }),
+  });
+  return (
+    <List<Live<"store">>
+      label="stores"
+      rows={live.store.all}
+      empty="No Ceph stores. Volumes use the built-in mirror and local stores."
+      actions={[add]}
+      menu={(s) => [
+        action(
+          rpc.store.removeStore,
+          removal(
+            s,
+            "store",
+            s.record.deployment
+              ? "The Ceph cluster is destroyed."
+              : "The connection and its key are deleted. The Ceph cluster is unchanged.",
+          ),
+        ),
+      ]}
+      columns={[
+        col.name(),
+        col.state((s) => enumName(StoreHealth, s.record.status?.health)),
+        col.meter("Used", ({ record: { status } }) => [
+          status?.usedBytes,
+          status && status.usedBytes + status.availableBytes,
+        ]),
+        col.text("Volumes", (s) => s.view.volumes, 90),
+        col.text("Shares", (s) => s.view.shares, 90),
+        col.text("Detail", (s) => s.record.status?.detail),
+      ]}
+    />
+  );
+}
+
+export function StoragePage() {
+  return (
+    <Page title="Storage">
+      <Tabs
+        base="/storage"
+        tabs={{
+          Volumes: <Volumes />,
+          Snapshots: <Snapshots volumes={live.volume.visible} />,
+          Shares: <Shares />,
+          Images: <Images />,
+          Disks: seesCluster() && <Disks servers={live.server.all} />,
+          Stores: <Stores />,
+        }}
+      />
+    </Page>
+  );
+}

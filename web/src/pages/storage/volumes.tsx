@@ -1,0 +1,246 @@
+import { rpc } from "@/api/rpc";
+import { type Live, live, names, serverName } from "@/api/store";
+import {
+  type Replica,
+  ReplicaState,
+  type ResyncProgress,
+  type Snapshot,
+  SnapshotConsistency,
+  SnapshotState,
+  VolumeStore,
+} from "@/gen/argon/v1/volume_pb";
+import { VolumeHealth } from "@/gen/argon/v1/volume_service_pb";
+import {
+  action,
+  type Actions,
+  creation,
+  nameField,
+  on,
+  protectionField,
+  removal,
+  replicasField,
+  sizeField,
+  storeField,
+} from "@/lib/action";
+import { bytes, enumName, exactSize, sum } from "@/lib/format";
+import { parseSize } from "@/lib/parse";
+import { leave, pathOf } from "@/lib/router";
+import { ObjectEvents } from "@/pages/events";
+import { diskImages } from "@/pages/storage/images";
+import { col } from "@/ui/columns";
+import { Badge, Facts, Notices, orDash, ProgressBar, serverLink, Time, toneOf } from "@/ui/display";
+import { Card, NotFound, Page, Tabs } from "@/ui/layout";
+import { List, Table, type TableProps } from "@/ui/table";
+
+export const volumeState = (v: Live<"volume">) => enumName(VolumeHealth, v.view.health);
+
+export function freeVolumes(project: string): string[] {
+  const used = new Set(live.machine.in(project).flatMap((m) => m.record.spec?.volumeIds));
+  return names(
+    live.volume.in(project).filter((v) => !used.has(v.id) && !v.record.checkpointId && !v.record.attachment?.machineId),
+  );
+}
+
+const Resync = ({ of }: { of: ResyncProgress[] }) =>
+  of.length > 0 && (
+    <ProgressBar label="Resyncing" done={sum(of, (r) => r.doneBytes)} total={sum(of, (r) => r.totalBytes)} />
+  );
+
+export function VolumeActivity({ volume: { view } }: { volume: Live<"volume"> }) {
+  return view.status?.resyncs.length ? (
+    <Resync of={view.status.resyncs} />
+  ) : (
+    <>{orDash(view.activity[0] || view.advice)}</>
+  );
+}
+
+const replicaName = (r: Replica) =>
+  serverName(r.serverId) + (r.state === ReplicaState.IN_SYNC ? "" : ` ${enumName(ReplicaState, r.state)}`);
+
+export const volumeColumns = (): TableProps<Live<"volume">>["columns"] => [
+  col.name((v) => pathOf("volumes", v)),
+  col.state(volumeState, "Health"),
+  col.project(),
+  col.size("Size", (v) => v.record.sizeBytes),
+  {
+    title: "Replicas",
+    value: (v) => v.record.replicas.map(replicaName).join(", "),
+    cell: (v) =>
+      v.record.storeName ||
+      v.record.replicas.map((r) => <Badge state={replicaName(r)} tone={toneOf(enumName(ReplicaState, r.state))} />),
+  },
+  { title: "Activity", value: (v) => v.view.activity[0] || v.view.advice, cell: (v) => <VolumeActivity volume={v} /> },
+];
+
+export const resizeVolume = (volume: Live<"volume">) =>
+  action(rpc.volume.resizeVolume, {
+    ...on(volume, "Resize", "volume resize"),
+    fields: { size: { label: "Size", required: true, value: exactSize(volume.record.sizeBytes) } },
+    command: (v) => ["volume", "resize", volume.name, v.size],
+    request: (v) => ({ name: volume.name, sizeBytes: parseSize(v.size) }),
+  });
+
+function volumeActions(volume: Live<"volume">): Actions {
+  const { name, record } = volume;
+  return [
+    action(rpc.snapshot.createSnapshot, {
+      label: "Take snapshot",
+      project: volume.project,
+      fields: { name: nameField },
+      command: (v) => ["snapshot", "create", name, v.name || "NAME"],
+      request: (v) => ({ volume: name, name: v.name }),
+    }),
+    resizeVolume(volume),
+    action(rpc.volume.setVolume, {
+      ...on(volume, "Edit", "volume set"),
+      edit: true,
+      fields: {
+        replicas: { ...replicasField, placeholder: "Unchanged" },
+        protect: { ...protectionField, value: volume.meta.deletionProtection },
+      },
+      request: (v) => ({ name, replicas: Number(v.replicas), deletionProtection: !!v.protect }),
+    }),
+    action(rpc.volume.scrubVolume, { ...on(volume, "Scrub", "volume scrub"), immediate: true }),
+    action(rpc.volume.removeVolume, {
+      ...removal(volume, "volume", `All data on this ${bytes(record.sizeBytes)} volume is lost.`),
+      done: () => leave(pathOf("volumes", volume), "/storage"),
+    }),
+  ];
+}
+
+export function Volumes() {
+  const add = action(rpc.volume.createVolume, {
+    ...creation("volume"),
+    fields: {
+      name: nameField,
+      size: sizeField,
+      image: { label: "Image", flag: "image", options: diskImages },
+      replicas: replicasField,
+      store: storeField,
+    },
+    request: (v) => ({
+      name: v.name,
+      sizeBytes: parseSize(v.size),
+      image: v.image,
+      replicas: Number(v.replicas),
+      storage: { store: v.store },
+    }),
+  });
+  return (
+    <List
+      label="volumes"
+      rows={live.volume.visible.filter((v) => !v.record.checkpointId)}
+      columns={volumeColumns()}
+      menu={volumeActions}
+      actions={[add]}
+    />
+  );
+}
+
+type SnapshotRow = Snapshot & { volume: string; project: string };
+
+function snapshotActions(s: SnapshotRow, machine?: string): Actions {
+  const target = machine ? { machine, name: s.name } : { volume: s.volume, name: s.name };
+  const words = machine ? `--machine ${machine}` : s.volume;
+  const subject = machine ? `all disks of ${machine}` : s.volume;
+  return [
+    action(rpc.volume.createVolume, {
+      label: "Clone",
+      project: s.project,
+      fields: { name: nameField },
+      command: (v) => ["volume", "create", v.name || "NAME", "--snapshot", `${s.volume}/${s.name}`],
+      request: (v) => ({ name: v.name, snapshotVolume: s.volume, snapshot: s.name }),
+    }),
+    action(rpc.snapshot.rollBack, {
+      ...on(s, "Roll back", `snapshot rollback ${words}`),
+      danger: `Everything written to ${subject} since this snapshot is lost.`,
+      request: () => target,
+    }),
+    action(rpc.snapshot.removeSnapshot, {
+      ...on(s, "Remove", `snapshot rm ${words}`),
+      danger: `This saved state of ${subject} is lost.`,
+      request: (_, { acceptedLosses }) => ({ ...target, acceptedLosses }),
+    }),
+  ];
+}
+
+/** Lists the snapshots of volumes. With a machine, rollback and removal apply to all of its disks. */
+export function Snapshots({
+  volumes,
+  machine,
+  actions,
+}: {
+  volumes: Live<"volume">[];
+  machine?: string;
+  actions?: Actions;
+}) {
+  const rows = volumes.flatMap((v) => v.record.snapshots.map((s) => ({ ...s, volume: v.name, project: v.project })));
+  return (
+    <List<SnapshotRow>
+      label="snapshots"
+      rows={rows}
+      rowKey={(s) => `${s.project}/${s.volume}/${s.id}`}
+      actions={actions}
+      menu={(s) => snapshotActions(s, machine)}
+      columns={[
+        col.text("Name", (s) => s.name),
+        col.state((s) => (s.removing ? "removing" : enumName(SnapshotState, s.state))),
+        col.project(),
+        col.text("Volume", (s) => s.volume),
+        col.size("Size", (s) => s.sizeBytes),
+        col.text("Consistency", (s) => enumName(SnapshotConsistency, s.consistency)),
+        col.time("Taken", (s) => s.created),
+      ]}
+    />
+  );
+}
+
+export function VolumePage({ project, name }: { project: string; name: string }) {
+  const volume = live.volume.find(name, project);
+  if (!volume) return <NotFound what={`Volume ${name}`} />;
+  const { record, view } = volume;
+  const replicas = (
+    <Table<Replica>
+      label="replicas"
+      rows={record.replicas}
+      columns={[
+        col.server((r) => serverName(r.serverId)),
+        col.state((r) => enumName(ReplicaState, r.state)),
+        col.text("Disk", (r) => r.disk || "main"),
+        col.time("Since", (r) => r.since),
+        col.text("Reason", (r) => r.reason),
+        {
+          title: "Resync",
+          value: (r) => r.copiedTo,
+          cell: (r) => <Resync of={view.status?.resyncs.filter((p) => p.replicaId === r.id) ?? []} />,
+        },
+      ]}
+    />
+  );
+  return (
+    <Page title={name} parent={["Storage", "/storage"]} state={volumeState(volume)} actions={volumeActions(volume)}>
+      <Notices items={[view.advice]} />
+      <Notices tone="idle" items={view.activity} />
+      <Card title="Details">
+        <Facts
+          of={{
+            Size: bytes(record.sizeBytes),
+            Project: project,
+            Store: record.storeName || enumName(VolumeStore, record.store || VolumeStore.MIRROR),
+            Primary: serverLink(serverName(record.attachment?.serverId)),
+            Base: view.base,
+            "Last scrub": <Time at={record.scrub?.finishedAt} />,
+          }}
+        />
+      </Card>
+      <Tabs
+        base={pathOf("volumes", volume)}
+        tabs={{
+          Replicas: replicas,
+          Snapshots: <Snapshots volumes={[volume]} />,
+          Events: <ObjectEvents kind="volume" name={name} project={project} />,
+        }}
+      />
+    </Page>
+  );
+}

@@ -1,0 +1,118 @@
+import { type ComponentChildren, type ComponentType, Fragment } from "preact";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { type Actions } from "@/lib/action";
+import { currentPath, href } from "@/lib/router";
+import { Buttons, Menu } from "@/ui/actions";
+import { Badge, Failure, Link } from "@/ui/display";
+
+interface SectionProps {
+  title: string;
+  actions?: Actions;
+  children?: ComponentChildren;
+}
+
+interface PageProps extends SectionProps {
+  /** The label and the path of the parent page. */
+  parent?: [string, string];
+  state?: string;
+  menu?: Actions;
+}
+
+export function Page({ title, parent, state, actions = [], menu, children }: PageProps) {
+  useEffect(() => {
+    document.title = `${title} · Argon`;
+  }, [title]);
+  return (
+    <>
+      <header class="page-header">
+        {parent && (
+          <span class="parent">
+            <Link to={parent[1]}>{parent[0]}</Link> /
+          </span>
+        )}
+        <h1>{title}</h1>
+        {state && <Badge state={state} />}
+        <div class="row end">
+          <Buttons actions={actions} />
+          {menu && <Menu label="More actions" actions={() => menu} />}
+        </div>
+      </header>
+      {children}
+    </>
+  );
+}
+
+export function Card({ title, actions = [], children }: SectionProps) {
+  return (
+    <section class="card">
+      <header>
+        <h2>{title}</h2>
+        <div class="row end">
+          <Buttons actions={actions} />
+        </div>
+      </header>
+      {children}
+    </section>
+  );
+}
+
+export const Empty = ({ children }: { children: ComponentChildren }) => <p class="empty">{children}</p>;
+
+export function NotFound({ what }: { what: string }) {
+  return (
+    <Page title="Not found">
+      <Empty>{what} does not exist, or you have no access to it.</Empty>
+    </Page>
+  );
+}
+
+/** Tabs with their own URLs below base. The first tab is at base itself. */
+export function Tabs({ base, tabs }: { base: string; tabs: Record<string, ComponentChildren> }) {
+  const labels = Object.keys(tabs).filter((label) => tabs[label]);
+  const path = (label: string) => `${base}/${label.toLowerCase().replaceAll(" ", "-")}`;
+  const active = currentPath.value === base ? labels[0] : labels.find((label) => path(label) === currentPath.value);
+  return (
+    <>
+      <nav class="tabs" aria-label="Tabs">
+        {labels.map((label, i) => (
+          <a href={href(i ? path(label) : base)} aria-current={label === active && "page"}>
+            {label}
+          </a>
+        ))}
+      </nav>
+      <Fragment key={active}>
+        {active ? tabs[active] : <Empty>This page does not exist, or your role does not allow it.</Empty>}
+      </Fragment>
+    </>
+  );
+}
+
+/** A modal dialog. Without onClose, the user cannot close it. */
+export function Dialog({ title, onClose, children }: { title: string; onClose?(): void; children: ComponentChildren }) {
+  const ref = useRef<HTMLDialogElement>(null);
+  useLayoutEffect(() => {
+    const dialog = ref.current;
+    dialog?.showModal();
+    return () => dialog?.close();
+  }, []);
+  return (
+    <dialog ref={ref} aria-label={title} onClose={onClose ?? (() => ref.current?.showModal())}>
+      <h2>{title}</h2>
+      {children}
+    </dialog>
+  );
+}
+
+/** Returns a component that downloads its code on first use. */
+export function lazy<Props extends object>(load: () => Promise<ComponentType<Props>>) {
+  return (props: Props) => {
+    const [{ Loaded, error }, setState] = useState<{ Loaded?: ComponentType<Props>; error?: string }>({});
+    useEffect(() => {
+      load().then(
+        (Loaded) => setState({ Loaded }),
+        () => setState({ error: "Cannot load this part of the console. Reload the page." }),
+      );
+    }, []);
+    return Loaded ? <Loaded {...props} /> : <Failure error={error} />;
+  };
+}

@@ -1,0 +1,206 @@
+import { expect, type Page } from "@playwright/test";
+import {
+  button,
+  expectAccessible,
+  expectInertMarkup,
+  expectState,
+  fact,
+  killServer,
+  link,
+  logInAsAdmin,
+  markup,
+  perform,
+  row,
+  setting,
+  submit,
+  test,
+} from "./fixtures";
+
+// Each test builds on the objects of the earlier tests.
+test.beforeEach(({ page }) => logInAsAdmin(page));
+
+const terminal = (page: Page) => page.locator(".xterm-rows");
+
+async function expectShell(page: Page) {
+  await expect(async () => {
+    await page.locator(".xterm").click();
+    await page.keyboard.type("clear; printf '\\033[38;2;1;200;3manswer-%s\\033[m\\n' $((6*7))\n");
+    await expect(terminal(page).getByText("answer-42").last()).toHaveCSS("color", "rgb(1, 200, 3)", { timeout: 3000 });
+  }).toPass();
+}
+
+async function migrate(page: Page, server: string) {
+  await button(page, "Migrate").click();
+  await expect(page.getByRole("radio", { disabled: true })).toHaveCount(1);
+  await page.getByRole("radio", { name: new RegExp(`^${server}`) }).check();
+  await submit(page);
+  await expect(fact(page, "Server")).toHaveText(server);
+  await expectState(page, "running");
+}
+
+test("upload an image, create a machine, migrate it and use its console", async ({ page }) => {
+  await page.goto("/machines/new");
+  await perform(page, "Upload image", { Name: "tiny", File: setting("IMAGE") });
+  await submit(page, { Name: "web", Image: "tiny", Memory: "192MiB", Server: "s2", Labels: `note=${markup}` });
+  await expectState(page, "running");
+  await expectInertMarkup(page);
+  await link(page, "Serial console").click();
+  await expect(terminal(page)).toContainText("#");
+  await expectShell(page);
+  await link(page, "Summary").click();
+  await migrate(page, "s3");
+});
+
+test("two viewers share a screen, with paste, a German keyboard and Ctrl-Alt-Del", async ({ page, context }) => {
+  const [serial, second] = [await context.newPage(), await context.newPage()];
+  await serial.goto("/machines/default/web/serial-console");
+  await expectShell(serial);
+  await serial.keyboard.type("clear; (echo reading-$((1+1)); head -n 3) </dev/tty1\n");
+  await expect(terminal(serial)).toContainText("reading-2");
+  for (const viewer of [page, second]) {
+    await viewer.goto("/machines/default/web/screen");
+    await expect(button(viewer, "Paste")).toBeEnabled();
+  }
+  // The guest has a US layout, so its output shows the positions of the keys.
+  for (const [viewer, layout, text, want] of [
+    [page, "English (US)", "Hello, $USER!", "Hello, $USER!"],
+    [second, "German", "Zyöß/", "Yz;-&"],
+  ] as const) {
+    await button(viewer, "Paste").click();
+    await viewer.getByLabel("Text").fill(`${text}\n`);
+    await viewer.getByLabel("Keyboard layout").selectOption(layout);
+    await button(viewer, "Type").click();
+    await expect(terminal(serial)).toContainText(want);
+  }
+  for (const [key, code] of [
+    ["z", "KeyY"],
+    ["ü", "BracketLeft"],
+    ["ö", "Semicolon"],
+    ["Enter", "Enter"],
+  ]) {
+    for (const type of ["keydown", "keyup"]) await page.locator("canvas[tabindex]").dispatchEvent(type, { key, code });
+  }
+  await expect(terminal(serial)).toContainText("y[;");
+  await serial.keyboard.type(
+    "echo 0 >/proc/sys/kernel/ctrl-alt-del; trap 'echo caught-$((1+2))' INT; echo $$ >/proc/sys/kernel/cad_pid; echo armed-$((1+1)); sleep 999 & wait\n",
+  );
+  await expect(terminal(serial)).toContainText("armed-2");
+  await button(page, "Ctrl-Alt-Del").click();
+  await expect(terminal(serial)).toContainText("caught-3");
+});
+
+test("run an app, follow its logs, open a shell, update it and roll back", async ({ page }) => {
+  await page.goto("/storage/images");
+  await perform(page, "Upload image", { Name: "busybox", Type: "app", File: setting("BUSYBOX") });
+  await expect(row(page, "busybox").last()).toContainText("ready");
+  await page.goto("/apps");
+  await perform(page, "Run app", {
+    Name: "ticker",
+    Image: "busybox",
+    Environment: `TEXT=${markup}`,
+    Arguments: 'sh\n-c\ntrap exit TERM; while sleep 1; do echo "$TEXT"; done',
+  });
+  await link(page, "Logs").click();
+  await expectInertMarkup(page);
+  await perform(page, "Update", { Environment: "TEXT=updated" });
+  await expect(page.getByRole("log")).toContainText("updated");
+  await expectState(page, "running");
+  await perform(page, "Roll back");
+  await expect(page.getByRole("log").locator("div").last()).toContainText(markup);
+  await link(page, "Shell").click();
+  await submit(page, { Command: "/busybox sh" });
+  await expectShell(page);
+});
+
+test("removing a volume lists its snapshots first", async ({ page }) => {
+  await page.goto("/storage");
+  await perform(page, "Create volume", { Name: "scratch", Size: "16MiB" });
+  await link(page, "scratch").click();
+  await perform(page, "Resize", { Size: "32MiB" });
+  await perform(page, "Take snapshot", { Name: "monday" });
+  await button(page, "Remove").click();
+  await submit(page);
+  await expect(page.getByRole("alert")).toContainText("scratch/monday");
+  await submit(page, { "Destroy this data": "on" });
+  await expect(page).toHaveURL("/storage");
+});
+
+test("manage projects, users and roles", async ({ page }) => {
+  await page.goto("/access");
+  await perform(page, "Create project", { Name: "shop", vCPUs: "8" });
+  await button(page, "Actions for shop").click();
+  await perform(page, "Edit", { Storage: "1GiB", emulation: "on" });
+  await link(page, "Groups").click();
+  await perform(page, "Create group", { Name: "developers" });
+  await link(page, "Roles").click();
+  await perform(page, "Grant role", { "Grant to": "group", Name: "developers", Role: "editor", Project: "shop" });
+  await link(page, "Users").click();
+  await perform(page, "Create user", { Name: "alice" });
+  await button(page, "Actions for alice").click();
+  await perform(page, "Edit", { developers: "on" });
+  await expect(row(page, "alice")).toContainText("editor of shop");
+  await page.goto("/storage?project=shop");
+  await button(page, "Create volume").click();
+  await submit(page, { Name: "big" });
+  await expect(page.locator("dialog [role=alert]")).toContainText("quota");
+});
+
+test("change machines and servers", async ({ page }) => {
+  await page.goto("/machines/default/web/disks");
+  await button(page, "More actions").click();
+  await perform(page, "Edit labels", { Labels: "tier=frontend" });
+  await button(page, "More actions").click();
+  await perform(page, "Edit", { "Deletion protection": "on" });
+  await perform(page, "Add disk", { Name: "uploads", Size: "64MiB" });
+  await page.goto("/servers/all/s2");
+  await perform(page, "Edit labels", { Labels: "rack=b" });
+  await expect(fact(page, "Labels")).toHaveText("rack=b");
+  await page.goto("/servers/what-if");
+  await submit(page, { s2: "on" });
+  await expect(fact(page, "Servers")).toHaveText("3 → 2");
+});
+
+test("every page is accessible and fits a phone", async ({ page }, info) => {
+  const paths =
+    "/ /machines /machines/new /machines/default/web /apps /apps/default/ticker /storage /volumes/default/uploads /networks /servers /servers/all/s1 /tasks /access /account /settings";
+  for (const path of paths.split(" ")) {
+    await page.goto(path);
+    await expect(page.locator("h1")).not.toHaveText("Not found");
+    const tabs = await page.locator(".tabs a").all();
+    for (const tab of tabs.length ? tabs : [page.locator("h1")]) {
+      await tab.click();
+      await expect(page.getByText("Loading…")).toHaveCount(0);
+      for (const [colorScheme, width] of [
+        ["dark", 390],
+        ["light", 1360],
+      ] as const) {
+        await page.emulateMedia({ colorScheme });
+        await page.setViewportSize({ width, height: 850 });
+        await expectAccessible(page);
+        expect
+          .soft(await page.evaluate(() => document.documentElement.scrollWidth), page.url())
+          .toBeLessThanOrEqual(width);
+        await page.screenshot({
+          path: info.outputPath(`${colorScheme}${new URL(page.url()).pathname.replaceAll("/", "-")}.png`),
+        });
+      }
+      expect.soft(await page.locator(".notice.bad").allInnerTexts(), page.url()).toEqual([]);
+    }
+  }
+});
+
+test("the page reconnects and shows the failover when its server is killed", async ({ page }) => {
+  await page.goto("/settings");
+  const victim = await fact(page, "Served by").innerText();
+  await page.goto("/machines/default/web");
+  if ((await fact(page, "Server").innerText()) !== victim) await migrate(page, victim);
+  killServer(victim);
+  await expect(page.getByText("Disconnected from the cluster")).toBeVisible();
+  await expect(page.getByText("Disconnected from the cluster")).toBeHidden();
+  await expect(fact(page, "Server")).toHaveText(new RegExp(`^(?!${victim})s\\d$`));
+  await expectState(page, "running");
+  await link(page, "Overview").click();
+  await expect(page.locator(".headline")).toContainText("1 server is down");
+  await button(page, "Log out").click();
+  await expect(button(page, "Log in")).toBeVisible();
+});

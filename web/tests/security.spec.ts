@@ -1,0 +1,121 @@
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { type AddressInfo } from "node:net";
+import { expect, type Page } from "@playwright/test";
+import {
+  argon,
+  button,
+  createUser,
+  expectAccessible,
+  expectInertMarkup,
+  fill,
+  logInAsAdmin,
+  loginLink,
+  markup,
+  password,
+  row,
+  submit,
+  test,
+} from "./fixtures";
+
+test("a login link works once, and the first load is under 300 KB", async ({ page }) => {
+  const url = loginLink();
+  await page.goto(url);
+  await expect(page.getByText("Servers by zone")).toBeVisible();
+  expect(page.url()).not.toContain("link");
+  const size = await page.evaluate(async () => {
+    await document.fonts.ready;
+    return performance
+      .getEntries()
+      .reduce((n, entry) => n + ((entry as PerformanceResourceTiming).transferSize ?? 0), 0);
+  });
+  console.log(`first load: ${size} bytes`);
+  expect(size).toBeLessThan(300_000);
+  await expectAccessible(page);
+  await button(page, "Log out").click();
+  await expect(button(page, "Log in")).toBeVisible();
+  await page.goto(url);
+  await expect(page.getByRole("alert")).toContainText("link");
+  await expectAccessible(page);
+});
+
+test("a form keeps its input when the session ends", async ({ page }) => {
+  createUser("erin", "editor");
+  await page.goto("/storage");
+  await submit(page, { User: "erin", Password: password });
+  await button(page, "Create volume").click();
+  await fill(page, { Name: "kept", Size: "16MiB" });
+  argon("user", "password", "erin", "--password-stdin"); // Ends the user's sessions.
+  await expect(page.getByText("Your session has ended")).toBeVisible();
+  await submit(page, { Password: password });
+  await expect(page.getByText("Your session has ended")).toBeHidden();
+  await expect(page.locator("dialog code")).toHaveText("argon volume create kept --size 16MiB");
+  await expectAccessible(page);
+  await submit(page);
+  await expect(row(page, "kept")).toContainText("16 MiB");
+});
+
+test("a viewer cannot make changes", async ({ page }) => {
+  createUser("vera", "viewer");
+  await page.goto("/storage");
+  await submit(page, { User: "vera", Password: password });
+  await expect(button(page, "Create volume")).toBeDisabled();
+  argon("role", "grant", "editor", "--user", "vera", "--project", "default");
+  await button(page, "Create volume").click();
+  argon("role", "grant", "viewer", "--user", "vera", "--project", "default");
+  await expect(page.locator("main button.primary")).toBeDisabled();
+  await submit(page, { Name: "denied" });
+  await expect(page.locator("dialog [role=alert]")).toContainText("editor");
+});
+
+test("markup in a name is shown as text", async ({ page }) => {
+  argon("user", "create", "mallory", "--no-password", "--display-name", markup);
+  await logInAsAdmin(page);
+  await page.goto("/access/users");
+  await expectInertMarkup(page);
+});
+
+/** Calls the API from a page, and reports whether the page can open a WebSocket. */
+function attempt(page: Page, options: { origin: string; token: string; project: string }) {
+  return page.evaluate(async ({ origin, token, project }) => {
+    const url = `${origin}/argon.v1.AccessService/CreateProject`;
+    const request: RequestInit = {
+      method: "POST",
+      credentials: "include",
+      body: JSON.stringify({ name: project }),
+      headers: { "Content-Type": "application/json", "Argon-Session": token },
+    };
+    await Promise.allSettled([fetch(url, request), fetch(url, { ...request, mode: "no-cors" })]);
+    const socket = new WebSocket(`${origin.replace("https", "wss")}/ws/argon.v1.MachineService/Console`, [
+      "argon.v1",
+      `session.${token}`,
+    ]);
+    return new Promise((resolve) => {
+      socket.onopen = () => resolve(true);
+      socket.onerror = () => resolve(false);
+    });
+  }, options);
+}
+
+test("another origin cannot call the API, open a WebSocket or frame the console", async ({ page, context }) => {
+  await logInAsAdmin(page);
+  const { origin } = new URL(page.url());
+  const token = await page.evaluate(() => localStorage["argon.session"]);
+  expect(await page.evaluate(() => document.cookie)).toBe("");
+  const site = createServer((_, response) =>
+    response.setHeader("Content-Type", "text/html").end(`<iframe src="${origin}"></iframe>`),
+  )
+    .listen(0, "127.0.0.1")
+    .unref();
+  await once(site, "listening");
+  const attacker = await context.newPage();
+  const blocked = attacker.waitForEvent("requestfailed");
+  await attacker.goto(`http://127.0.0.1:${(site.address() as AddressInfo).port}`);
+  expect((await blocked).failure()?.errorText).toContain("BLOCKED_BY_RESPONSE");
+  expect(await attempt(page, { origin, token, project: "genuine" })).toBe(true);
+  expect(await attempt(attacker, { origin, token, project: "forged" })).toBe(false);
+  await attempt(page, { origin, token: "", project: "forged-with-cookie" });
+  expect(argon("project", "ls")).toContain("genuine");
+  expect(argon("project", "ls")).not.toContain("forged");
+  site.close();
+});
