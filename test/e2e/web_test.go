@@ -23,7 +23,7 @@ func TestWebScenario(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	runPlaywright(harness.Up(t, devcluster.Options{Servers: 3}), "scenario",
+	runPlaywright(harness.Up(t, devcluster.Options{Servers: 3, Netns: true}), "scenario",
 		"ARGON_TEST_IMAGE="+harness.TinyImage(t), "ARGON_TEST_BUSYBOX="+busybox)
 }
 
@@ -50,7 +50,7 @@ func runPlaywright(c *harness.Cluster, spec string, env ...string) {
 		"ARGON_TEST_SERVER_DIR="+c.S(1).Dir,
 		"ARGON_TEST_OUTPUT="+filepath.Join(web, "test-results", spec))
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
-	if err := cmd.Run(); err != nil {
+	if err := c.AtClients(cmd.Run); err != nil {
 		t.Fatalf("run %s.spec.ts: %v", spec, err)
 	}
 }

@@ -1,5 +1,6 @@
 import { expect, type Page } from "@playwright/test";
 import {
+  argon,
   button,
   expectAccessible,
   expectInertMarkup,
@@ -81,12 +82,8 @@ test("two viewers share a screen, with paste, a German keyboard and Ctrl-Alt-Del
     for (const type of ["keydown", "keyup"]) await page.locator("canvas[tabindex]").dispatchEvent(type, { key, code });
   }
   await expect(terminal(serial)).toContainText("y[;");
-  await serial.keyboard.type(
-    "echo 0 >/proc/sys/kernel/ctrl-alt-del; trap 'echo caught-$((1+2))' INT; echo $$ >/proc/sys/kernel/cad_pid; echo armed-$((1+1)); sleep 999 & wait\n",
-  );
-  await expect(terminal(serial)).toContainText("armed-2");
   await button(page, "Ctrl-Alt-Del").click();
-  await expect(terminal(serial)).toContainText("caught-3");
+  await expect(terminal(serial)).toContainText("Restarting system");
 });
 
 test("run an app, follow its logs, open a shell, update it and roll back", async ({ page }) => {
@@ -158,6 +155,34 @@ test("change machines and servers", async ({ page }) => {
   await page.goto("/servers/what-if");
   await submit(page, { s2: "on" });
   await expect(fact(page, "Servers")).toHaveText("3 → 2");
+});
+
+test("trace a packet through a firewall rule", async ({ page }) => {
+  await page.goto("/networks");
+  await perform(page, "Create network", { Name: "lab" });
+  await link(page, "Firewall").click();
+  await perform(page, "Create rule", {
+    Name: "no-smtp",
+    Action: "deny",
+    From: "web",
+    Ports: "25",
+    "Match outbound traffic": "on",
+  });
+  await link(page, "Packet trace").click();
+  await submit(page, { Source: "web", Destination: "192.0.2.1", Port: "25" });
+  await expect(page.getByText("Dropped")).toContainText("no-smtp");
+});
+
+test("run a job, and remove machines in bulk", async ({ page }) => {
+  await page.goto("/apps/jobs");
+  await perform(page, "Run job", { Name: "report", Image: "busybox", Arguments: "true" });
+  await expectState(page, "succeeded");
+  for (const name of ["spare-1", "spare-2"]) argon("machine", "create", name, "--image", "tiny", "--stopped");
+  await page.goto("/machines?q=spare");
+  await page.getByLabel("Select all").check();
+  await perform(page, "Remove");
+  await page.getByRole("searchbox").clear();
+  await expect(page.locator("tbody strong")).toHaveText(["web"]);
 });
 
 test("every page is accessible and fits a phone", async ({ page }, info) => {

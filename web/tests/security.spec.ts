@@ -1,3 +1,4 @@
+import { createHmac } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { type AddressInfo } from "node:net";
@@ -66,6 +67,35 @@ test("a viewer cannot make changes", async ({ page }) => {
   await expect(page.locator("main button.primary")).toBeDisabled();
   await submit(page, { Name: "denied" });
   await expect(page.locator("dialog [role=alert]")).toContainText("editor");
+});
+
+/** Computes the TOTP code (RFC 6238) that is a number of time steps ahead. */
+function totpCode(secret: string, ahead: number): string {
+  const bits = [...secret].map((c) => "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567".indexOf(c).toString(2).padStart(5, "0"));
+  const key = Buffer.from(
+    bits
+      .join("")
+      .match(/.{8}/g)!
+      .map((byte) => parseInt(byte, 2)),
+  );
+  const step = Buffer.alloc(8);
+  step.writeUInt32BE(Math.floor(Date.now() / 30_000) + ahead, 4);
+  const mac = createHmac("sha1", key).update(step).digest();
+  return String((mac.readUInt32BE(mac[19] & 15) & 0x7fffffff) % 1e6).padStart(6, "0");
+}
+
+test("a user without roles enables TOTP and logs in with it", async ({ page }) => {
+  argon("user", "create", "tom", "--password-stdin");
+  await page.goto("/account");
+  await submit(page, { User: "tom", Password: password });
+  await button(page, "Enable TOTP").click();
+  const secret = await page.locator("fieldset code").innerText();
+  await submit(page, { "Authenticator code": totpCode(secret, 0), "Current password": password });
+  await expect(button(page, "Disable TOTP")).toBeVisible();
+  await button(page, "Log out").click();
+  await submit(page, { User: "tom", Password: password });
+  await submit(page, { "Authenticator code": totpCode(secret, 1) });
+  await expect(page.getByText("No access yet")).toBeVisible();
 });
 
 test("markup in a name is shown as text", async ({ page }) => {

@@ -191,7 +191,7 @@ export function resolveValues(fields: Record<string, Field>, input: Values, proj
     let value = input[name] ?? initialValue(field);
     if (field.options && field.type !== "list") {
       const offered = choices(field, values.project).map(([choice]) => choice);
-      if (!offered.includes(value)) value = (field.required && !field.placeholder && offered[0]) || "";
+      if (!offered.includes(value)) value = (field.required && !field.placeholder && !input[name] && offered[0]) || "";
     }
     values[name] = !field.when || field.when(values) ? value : "";
   }

@@ -14,7 +14,7 @@ export function EventFeed({ events }: { events: ClusterEvent[] }) {
         <li key={e.id}>
           <span>
             {e.severity > Severity.INFO && <Badge state={enumName(Severity, e.severity)} />}{" "}
-            {!e.message.includes(e.subjectName) && <strong>{e.subjectName}: </strong>}
+            <span class="muted">{e.kind}</span> <strong>{e.subjectName}: </strong>
             {e.message}
           </span>
           <small>

@@ -1,23 +1,25 @@
 import { rpc } from "@/api/rpc";
 import { can } from "@/api/session";
-import { clusterStatus, type Live, live, recentEvents } from "@/api/store";
+import { clusterStatus, live, type Live, recentEvents } from "@/api/store";
 import { ClusterState, type StatusResponse, type Survivability } from "@/gen/argon/v1/cluster_service_pb";
 import { MachineState } from "@/gen/argon/v1/machine_pb";
 import { StoreHealth } from "@/gen/argon/v1/store_pb";
 import { VolumeHealth } from "@/gen/argon/v1/volume_service_pb";
 import { count, enumName } from "@/lib/format";
+import { preference } from "@/lib/hooks";
 import { currentProject, href, pathOf } from "@/lib/router";
 import { appState } from "@/pages/apps/list";
 import { EventFeed } from "@/pages/events";
 import { machineState } from "@/pages/machines/actions";
-import { serverColumns, serversByZone, serverState } from "@/pages/servers/list";
+import { serversByZone, serverState, useServerColumns } from "@/pages/servers/list";
 import { VolumeActivity, volumeState } from "@/pages/storage/volumes";
 import { runningTasks, TaskProgress } from "@/pages/tasks";
-import { Link, Notices, type Tone, toneOf } from "@/ui/display";
+import { Bullets, Link, Notices, type Tone, toneOf } from "@/ui/display";
 import { Card, Empty, Page } from "@/ui/layout";
 import { Table } from "@/ui/table";
 
 const maxListed = 8;
+const showWarnings = preference("show-warnings", "on");
 
 const needsAttention = (state: string) => ["warn", "bad"].includes(toneOf(state));
 
@@ -120,6 +122,7 @@ function Repairs() {
 
 export function OverviewPage() {
   const status = clusterStatus.value;
+  const serverColumns = useServerColumns();
   if (!status) return null;
   const [tone, sentence] = health(status);
   const events = recentEvents.value.filter(
@@ -130,7 +133,16 @@ export function OverviewPage() {
       <p class={`headline dot ${tone}`} role="status">
         {sentence}
       </p>
-      <Notices items={status.warnings} />
+      {status.warnings.length > 0 && (
+        <details
+          class="notice warn"
+          open={!!showWarnings.value}
+          onToggle={(e) => (showWarnings.value = e.currentTarget.open ? "on" : "")}
+        >
+          <summary>{count(status.warnings.length, "warning")}</summary>
+          <Bullets items={status.warnings} />
+        </details>
+      )}
       <div class="stats">
         <Stat label="Servers" to="/servers" states={live.server.all.map(serverState)} good="up" />
         <Stat
@@ -139,11 +151,16 @@ export function OverviewPage() {
           states={live.machine.visible.map((m) => enumName(MachineState, m.record.status?.state))}
           good="running"
         />
-        <Stat label="Apps" to="/apps" states={live.app.visible.map(appState)} good="running" />
+        <Stat
+          label="Apps"
+          to="/apps"
+          states={live.app.visible.filter((a) => !a.record.spec?.job).map(appState)}
+          good="running"
+        />
         <Stat label="Volumes" to="/storage" states={live.volume.visible.map(volumeState)} good="healthy" />
       </div>
       <Card title="Servers by zone">
-        <Table label="servers" rows={serversByZone()} columns={serverColumns()} />
+        <Table label="servers" rows={serversByZone()} columns={serverColumns} />
       </Card>
       <div class="split">
         <div class="stack">

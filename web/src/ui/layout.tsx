@@ -59,6 +59,13 @@ export function Card({ title, actions = [], children }: SectionProps) {
 export const Empty = ({ children }: { children: ComponentChildren }) => <p class="empty">{children}</p>;
 
 export function NotFound({ what }: { what: string }) {
+  // A new object can reach the watch stream slightly after its page has opened.
+  const [settled, setSettled] = useState(false);
+  useEffect(() => {
+    const timer = setTimeout(() => setSettled(true), 1500);
+    return () => clearTimeout(timer);
+  }, []);
+  if (!settled) return <Empty>Loading…</Empty>;
   return (
     <Page title="Not found">
       <Empty>{what} does not exist, or you have no access to it.</Empty>
@@ -71,9 +78,13 @@ export function Tabs({ base, tabs }: { base: string; tabs: Record<string, Compon
   const labels = Object.keys(tabs).filter((label) => tabs[label]);
   const path = (label: string) => `${base}/${label.toLowerCase().replaceAll(" ", "-")}`;
   const active = currentPath.value === base ? labels[0] : labels.find((label) => path(label) === currentPath.value);
+  const nav = useRef<HTMLElement>(null);
+  useEffect(() => {
+    nav.current?.querySelector('[aria-current="page"]')?.scrollIntoView({ block: "nearest" });
+  }, [active]);
   return (
     <>
-      <nav class="tabs" aria-label="Tabs">
+      <nav ref={nav} class="tabs" aria-label="Tabs">
         {labels.map((label, i) => (
           <a href={href(i ? path(label) : base)} aria-current={label === active && "page"}>
             {label}

@@ -39,8 +39,7 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
               .join(", "),
             "Failover policy": enumName(FailoverPolicy, spec?.onFailure || FailoverPolicy.RESTART),
             "State changed": <Time at={status?.since} />,
-            "Guest OS": status?.guest?.os,
-            "Guest hostname": status?.guest?.hostname,
+            Guest: [status?.guest?.hostname, status?.guest?.os].filter(Boolean).join(", "),
             Addresses: <Tags items={machineAddresses(machine.record)} />,
             "Published ports": <Tags items={portNames(spec?.ports)} />,
             "Last migration":

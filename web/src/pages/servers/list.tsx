@@ -28,7 +28,9 @@ export function serverState({ view, record }: Live<"server">): string {
   return view.draining.length ? "draining" : "drained";
 }
 
-export function serverColumns(): Column<Live<"server">>[] {
+export function useServerColumns(): Column<Live<"server">>[] {
+  const { data } = useQuery(rpc.metrics.listUsage, { serversOnly: true }, { refreshMs: 15_000 });
+  const busyCpus = new Map(data?.usage.map((u) => [u.id, u.sample?.cpuCores]));
   const basic: Column<Live<"server">>[] = [
     col.name((s) => `/servers/all/${s.name}`),
     col.text("Zone", (s) => s.record.zone, 100),
@@ -40,8 +42,8 @@ export function serverColumns(): Column<Live<"server">>[] {
     col.text("Workloads", (s) => s.view.machines + s.view.instances, 100),
     col.meter(
       "CPUs busy",
-      ({ record: { capacity, busyPercent } }) => [((capacity?.cpus ?? 0) * busyPercent) / 100, capacity?.cpus],
-      String,
+      (s) => [busyCpus.get(s.id), s.record.capacity?.cpus],
+      (n) => n.toLocaleString("en", { maximumFractionDigits: 1 }),
     ),
     col.meter("Memory allocated", (s) => [s.view.allocated?.memoryBytes, s.record.capacity?.memoryBytes]),
     col.meter("Disk used", ({ view: { usage } }) => [usage && usage.totalBytes - usage.freeBytes, usage?.totalBytes]),
@@ -129,6 +131,7 @@ const simulate = () =>
   });
 
 export function ServersPage() {
+  const columns = useServerColumns();
   const add = action(rpc.cluster.createToken, {
     label: "Add server",
     description: "Creates a join token that is valid for one hour.",
@@ -147,13 +150,7 @@ export function ServersPage() {
         base="/servers"
         tabs={{
           Servers: (
-            <List
-              label="servers"
-              rows={serversByZone()}
-              columns={serverColumns()}
-              menu={serverActions}
-              actions={[add]}
-            />
+            <List label="servers" rows={serversByZone()} columns={columns} menu={serverActions} actions={[add]} />
           ),
           Rebalancing: seesCluster() && <Rebalancing />,
           "What if": seesCluster() && <Form action={simulate()} />,
