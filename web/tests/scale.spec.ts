@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { appendFileSync, createReadStream, truncateSync, writeFileSync } from "node:fs";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { encodeEnvelope } from "@connectrpc/connect/protocol";
-import { test as unobserved, expect } from "@playwright/test";
+import { expect } from "@playwright/test";
 import { MachineState } from "../src/gen/argon/v1/machine_pb";
 import { WatchClusterResponseSchema } from "../src/gen/argon/v1/watch_service_pb";
 import { expectInertMarkup, link, logInAsAdmin, markup, perform, row, test } from "./fixtures";
@@ -64,8 +64,13 @@ test("10,000 machines with hostile guest agents", async ({ page }) => {
   await expectInertMarkup(page);
 });
 
-// Observing the requests would copy every chunk to the test process.
-unobserved("an upload of more than 4 GiB resumes after a reload", async ({ page }, info) => {
+/** Runs in the page. The DevTools protocol copies every request body to Playwright, unless the body is a Blob. */
+function sendBodiesAsBlobs() {
+  const send = window.fetch;
+  window.fetch = (url, init) => send(url, { ...init, body: new Blob([init?.body as BlobPart]) });
+}
+
+test("an upload of more than 4 GiB resumes after a reload", async ({ page }, info) => {
   info.setTimeout(1_800_000);
   const path = info.outputPath("large.raw");
   writeFileSync(path, "start");
@@ -74,6 +79,7 @@ unobserved("an upload of more than 4 GiB resumes after a reload", async ({ page 
   const hash = createHash("sha256");
   for await (const chunk of createReadStream(path, { highWaterMark: 1 << 22 })) hash.update(chunk);
   const input = { Name: "large", Type: "raw", "SHA-256": hash.digest("hex"), File: path };
+  await page.addInitScript(sendBodiesAsBlobs);
   await logInAsAdmin(page);
   await page.goto("/storage/images");
   await perform(page, "Upload image", input);
