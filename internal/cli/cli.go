@@ -10,6 +10,7 @@ import (
 	"context"
 	"io"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
@@ -121,6 +122,7 @@ several), or to a remote cluster after "argon login".`,
 	completion.SetUp(root)
 	command.SetUpHelp(root)
 	addAliases(root)
+	addAllProjects(sess, root)
 	trackStarted(sess, root)
 	return root
 }
@@ -158,5 +160,13 @@ func trackStarted(sess *session.Session, cmd *cobra.Command) {
 	}
 	for _, c := range cmd.Commands() {
 		trackStarted(sess, c)
+	}
+}
+
+// addAllProjects adds --all-projects to the commands that list the objects of projects.
+func addAllProjects(sess *session.Session, root *cobra.Command) {
+	for _, name := range []string{"machine ls", "app ls", "volume ls", "share ls", "image ls", "secret ls", "floating-ip ls", "task ls", "role ls", "events", "audit", "top"} {
+		cmd, _, _ := root.Find(strings.Fields(name))
+		sess.AddAllProjectsFlag(cmd)
 	}
 }

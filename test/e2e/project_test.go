@@ -64,18 +64,18 @@ func TestProjects(t *testing.T) {
 		must(t, os.WriteFile(word, []byte(project), 0o600))
 		argon("secret", "set", "word", "--file", word)
 		argon("app", "run", "web", shell, "--memory", "64MiB", "--singleton", "--env-secret", "WORD=word", "--volume", "data:/data",
-			"--", "sh", "-c", "echo $WORD | tee -a /data/words; exec sleep 1000")
+			"--", "sh", "-c", "echo $WORD | tee -a /data/words; exec httpd -f -h /data")
 		got := strings.Fields(argon("app", "exec", "web", "--", "sh", "-c",
 			`cat /data/words; ip -4 -o addr | grep -o '10\.[0-9.]*' | head -1; cat `+services.Dir+`/ca.pem | md5sum | cut -c1-32`))
 		if seen[project] = got; len(got) != 3 || got[0] != project || !strings.Contains(argon("app", "logs", "web"), project) {
 			t.Fatalf("the app in %s reports %q", project, got)
 		}
-		argon("app", "exec", "web", "--", "ping", "-c", "1", got[1])
+		argon("app", "exec", "web", "--", "nc", "-w", "2", got[1], "80", "-e", "true")
 	}
 	if seen["shop"][2] == seen["default"][2] {
 		t.Error("both projects have the same app CA")
 	}
-	refused("100% packet loss", "", "app", "exec", "web", "--", "ping", "-c", "1", "-W", "2", seen["default"][1])
+	refused("nc: ", "", "app", "exec", "web", "--", "nc", "-w", "2", seen["default"][1], "80", "-e", "true")
 	refused("needs the operator role in project default", "", "--project", "default", "app", "logs", "web")
 	refused("vCPU quota exceeded", "", "app", "run", "more", harness.Program(t))
 	if out, _ := remote("", "__complete", "--project", "default", "secret", "rm", ""); strings.Contains(out, "word") {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // adviceByAction maps each action that the API can suggest after an error to the default template
@@ -151,8 +152,20 @@ func RenderRemedy(r *argonv1.Remedy) string {
 		"arg":   r.GetArgument(),
 		"flags": "--" + strings.NewReplacer("=", " ", ",", " --").Replace(r.GetArgument()),
 	}
+	if project, name, ok := strings.Cut(r.GetName(), "/"); ok && catalog.OwnedByProjects(r.GetKind()) {
+		template, values["name"] = InProject(template, project), name
+	}
 	return placeholder.ReplaceAllStringFunc(template, func(match string) string {
 		key, fallback, _ := strings.Cut(strings.Trim(match, "{}"), "=")
 		return cmp.Or(values[key], fallback, "ARGUMENT")
 	})
+}
+
+// projectCommand matches the start of a suggested command that acts in a project.
+var projectCommand = regexp.MustCompile("`argon (machine|app|volume|snapshot|checkpoint|share|image|secret|network|floating-ip|firewall) ")
+
+// InProject adds --project to the commands that text suggests. Without the flag, a copied command
+// would act on an object of the same name in another project.
+func InProject(text, project string) string {
+	return projectCommand.ReplaceAllString(text, "`argon --project "+project+" $1 ")
 }

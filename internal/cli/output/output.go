@@ -57,7 +57,7 @@ func Number[N int | uint32 | uint64](n N) Cell { return Cell{Text: fmt.Sprint(n)
 // PrintList prints records as a table, a JSON array or a YAML list.
 func PrintList[T proto.Message](w io.Writer, f Format, records []T, columns []Column[T]) error {
 	if f == Table {
-		return WriteTable(NewSheet(w), records, columns)
+		return WriteTable(NewSheet(w), records, withProject(records, columns))
 	}
 	list := make([]json.RawMessage, len(records))
 	for i, r := range records {

@@ -13,6 +13,9 @@ import (
 // PrintError prints an error, wrapped on a terminal and as a single line otherwise.
 func (s *Session) PrintError(err error) {
 	text := "argon: " + command.DescribeError(err)
+	if s.projectFlag {
+		text = command.InProject(text, s.Project)
+	}
 	if output.IsTerminal(s.Err) {
 		text = strings.Join(output.WrapWords(phrases(text), output.Width(s.Err)), "\n")
 	}

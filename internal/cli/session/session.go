@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
@@ -29,6 +30,9 @@ type Session struct {
 	Dir, Socket, Server, Certs, Project string
 	// Started is set once a command's arguments are valid and its body has started.
 	Started bool
+
+	// projectFlag and allProjects record whether --project and --all-projects were given.
+	projectFlag, allProjects bool
 }
 
 // Prepare runs before every command.
@@ -40,6 +44,12 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 	case !local:
 		s.Server = cmp.Or(s.Server, os.Getenv("ARGON_SERVER"), s.listedServers())
 	}
+	switch s.projectFlag = cmd.Flags().Changed("project"); {
+	case s.projectFlag && s.Project == "": // An unset shell variable must not select the default project.
+		return command.Usagef(cmd, "--project is empty")
+	case s.projectFlag && s.allProjects:
+		return command.Usagef(cmd, "--project and --all-projects are mutually exclusive")
+	}
 	s.Project = cmp.Or(s.Project, os.Getenv("ARGON_PROJECT"), s.savedProject())
 	var err error
 	s.Dir, err = filepath.Abs(cmp.Or(s.Dir, os.Getenv("ARGON_DIR"), client.DefaultDir))
@@ -47,13 +57,21 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 }
 
 // Dial creates a client from the connection flags.
-func (s *Session) Dial() (*client.Client, error) {
-	interceptors := []connect.Interceptor{command.HintInterceptor{}}
+func (s *Session) Dial() (c *client.Client, err error) {
+	if !s.allProjects {
+		return s.dial(s.Project, command.HintInterceptor{})
+	}
+	return s.dial("", command.HintInterceptor{}, acrossProjects(func(ctx context.Context) (*argonv1.WhoAmIResponse, error) {
+		return client.Call(ctx, c.Auth.WhoAmI, &argonv1.WhoAmIRequest{})
+	}))
+}
+
+func (s *Session) dial(project string, interceptors ...connect.Interceptor) (*client.Client, error) {
 	if s.Server == "" && os.Getenv("ARGON_TOKEN") != "" {
 		return nil, errors.New("ARGON_TOKEN is set, but the admin socket does not use tokens: add --server, or unset the variable")
 	}
 	if s.Server == "" {
-		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir)), Project: s.Project, Interceptors: interceptors})
+		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir)), Project: project, Interceptors: interceptors})
 	}
 	certs, err := s.CredentialsDir()
 	if err != nil {
@@ -66,7 +84,7 @@ func (s *Session) Dial() (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return client.Dial(client.Options{Address: s.Server, Credentials: credentials, Project: s.Project, Interceptors: interceptors})
+	return client.Dial(client.Options{Address: s.Server, Credentials: credentials, Project: project, Interceptors: interceptors})
 }
 
 // WithClient adapts a function that needs a client to a cobra RunE function.

@@ -56,7 +56,7 @@ func Progress(st *catalog.State) *argonv1.ShutdownProgress {
 		p.Phase = record.ShutdownStopping // A server may have returned after the shutdown was completed.
 	}
 	for _, m := range active[:min(len(active), maxNames)] {
-		p.RemainingNames = append(p.RemainingNames, m.GetMeta().GetName())
+		p.RemainingNames = append(p.RemainingNames, record.QualifiedName(m))
 	}
 	for _, m := range unreachable {
 		id := m.GetAssignment().GetServerId()

@@ -55,7 +55,7 @@ func MayStillRun(st *catalog.State, s *argonv1.Server) (names []string) {
 	}
 	for _, m := range ops.SortByName(machines.LeftOn(st, id)) {
 		if hold := machines.HoldOf(st, m); hold.MayRun() && hold.ServerID(m) == id {
-			names = append(names, m.GetMeta().GetName())
+			names = append(names, record.QualifiedName(m))
 		}
 	}
 	return names

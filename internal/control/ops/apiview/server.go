@@ -40,7 +40,7 @@ func SoleImageCopies(st *catalog.State, serverID string) []string {
 	var names []string
 	for _, i := range ops.SortByName(st.ImagesOn(serverID)) {
 		if onlyCopy(st, i, serverID) {
-			names = append(names, i.GetMeta().GetName())
+			names = append(names, record.QualifiedName(i))
 		}
 	}
 	return names
@@ -82,9 +82,9 @@ func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView)
 		switch {
 		case !record.InSync(r):
 		case len(others) == 0:
-			view.VolumesLostOnFailure = append(view.VolumesLostOnFailure, v.GetMeta().GetName())
+			view.VolumesLostOnFailure = append(view.VolumesLostOnFailure, record.QualifiedName(v))
 		case len(others) == 1:
-			view.VolumesLeftWithOneReplica = append(view.VolumesLeftWithOneReplica, v.GetMeta().GetName())
+			view.VolumesLeftWithOneReplica = append(view.VolumesLeftWithOneReplica, record.QualifiedName(v))
 		}
 	}
 	return views
@@ -122,7 +122,7 @@ func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 	}
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		if ops.IsConnected(st, v) && v.GetAttachment().GetServerId() == id && !drain.GetAllowDowntime() {
-			waits = append(waits, fmt.Sprintf("volume %s is in use on this server by an NBD client, an export or an import", v.GetMeta().GetName()))
+			waits = append(waits, fmt.Sprintf("volume %s is in use on this server by an NBD client, an export or an import", record.QualifiedName(v)))
 		}
 	}
 	return waits
@@ -139,7 +139,7 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 	ledger := placement.NewLedger(st)
 	for _, m := range ops.SortByName(st.MachinesOn(id)) {
 		if m.GetAssignment().GetServerId() == id {
-			left = append(left, record.Hintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), machineWaits(ledger, s, m)))
+			left = append(left, record.Hintf("%s %s %s", record.Noun(m), record.QualifiedName(m), machineWaits(ledger, s, m)))
 		}
 	}
 	left = append(left, ops.PlainHints(shutdownWaits(st, s))...)
@@ -149,12 +149,12 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		for _, r := range v.GetReplicas() {
 			if r.GetServerId() == id {
-				left = append(left, record.PrefixHint(fmt.Sprintf("replica of volume %s ", v.GetMeta().GetName()), replicaWaits(st, v, r)))
+				left = append(left, record.PrefixHint(fmt.Sprintf("replica of volume %s ", record.QualifiedName(v)), replicaWaits(st, v, r)))
 			}
 		}
 	}
 	for _, i := range ops.SortByName(st.ImagesOn(id)) {
-		left = append(left, record.Hintf("copy of image %s", i.GetMeta().GetName()))
+		left = append(left, record.Hintf("copy of image %s", record.QualifiedName(i)))
 	}
 	return append(left, ops.PlainHints(CephDependencies(st, id))...)
 }
@@ -197,7 +197,7 @@ func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *arg
 	case len(copying) > 0:
 		return record.Hint("is waiting for the new replica on " + strings.Join(copying, ", "))
 	}
-	return record.Hint("is waiting for a server with capacity for a replacement", ops.RemedyWith(ops.ActionUpdate, "volume", v.GetMeta().GetName(), "fewer-replicas"))
+	return record.Hint("is waiting for a server with capacity for a replacement", ops.RemedyWith(ops.ActionUpdate, "volume", record.QualifiedName(v), "fewer-replicas"))
 }
 
 // RemovalRisks lists the consequences of forcibly removing a server.
@@ -210,13 +210,13 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 			continue
 		}
 		for m := range st.MachinesOf(v.GetMeta().GetId()) {
-			local[m.GetMeta().GetName()] = true
+			local[record.QualifiedName(m)] = true
 		}
 	}
 	tied := slices.Sorted(maps.Keys(local))
 	for _, m := range ops.SortByName(st.MachinesOn(id)) {
-		if m.GetAssignment().GetServerId() == id && !local[m.GetMeta().GetName()] {
-			moved = append(moved, m.GetMeta().GetName())
+		if m.GetAssignment().GetServerId() == id && !local[record.QualifiedName(m)] {
+			moved = append(moved, record.QualifiedName(m))
 		}
 	}
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
@@ -224,9 +224,9 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 			continue
 		}
 		if HasOnlyInSyncReplica(st, v, id) {
-			lost = append(lost, v.GetMeta().GetName())
+			lost = append(lost, record.QualifiedName(v))
 		} else {
-			fewer = append(fewer, v.GetMeta().GetName())
+			fewer = append(fewer, record.QualifiedName(v))
 		}
 	}
 	if names := MayStillRun(st, s); len(names) > 0 {

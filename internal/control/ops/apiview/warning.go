@@ -75,6 +75,11 @@ func withProject(subject record.Named, w []Warning) []Warning {
 	if project := subject.GetMeta().GetProject(); project != "" {
 		for i := range w {
 			w[i].Hint = record.PrefixHint("project "+project+": ", w[i].Hint)
+			for _, r := range w[i].GetRemedies() {
+				if catalog.OwnedByProjects(r.GetKind()) && r.GetName() == subject.GetMeta().GetName() {
+					r.Name = record.QualifiedName(subject)
+				}
+			}
 		}
 	}
 	return w

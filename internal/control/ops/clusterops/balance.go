@@ -109,7 +109,7 @@ func withRebalanceRequested(st *catalog.State, now time.Time) *catalog.State {
 
 func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
 	return &argonv1.BalanceMove{
-		MachineName: m.Machine.GetMeta().GetName(), VolumeName: m.Volume.GetMeta().GetName(), ImageName: m.Image.GetMeta().GetName(),
+		MachineName: record.QualifiedName(m.Machine), VolumeName: record.QualifiedName(m.Volume), ImageName: record.QualifiedName(m.Image),
 		FromServerName: ops.ServerName(st, m.From), ToServerName: ops.ServerName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.FixesRule,
 	}
 }

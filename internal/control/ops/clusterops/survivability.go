@@ -105,7 +105,7 @@ func (t *tolerance) addVolume(v *argonv1.Volume) {
 		}
 	}
 	up := t.require(servers, 1)
-	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "volume %s is in sync on %s", v.GetMeta().GetName(), english.Plural(up, "server", ""))
+	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "volume %s is in sync on %s", record.QualifiedName(v), english.Plural(up, "server", ""))
 }
 
 // addStore adds the monitors and the replicas of the deployed Ceph store. It assumes that any set of
@@ -146,7 +146,7 @@ func (t *tolerance) addImage(i *argonv1.Image) {
 		}
 	}
 	up := t.require(servers, 1)
-	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "image %s is on %s", i.GetMeta().GetName(), english.Plural(up, "server", ""))
+	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "image %s is on %s", record.QualifiedName(i), english.Plural(up, "server", ""))
 }
 
 // outerZone returns a server's outermost zone, or "none" if it has no zone. These names match the

@@ -61,5 +61,5 @@ func (s Servers) setOSD(ctx context.Context, req *argonv1.SetDiskRequest) (*argo
 func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) []string {
 	id, after := next.GetMeta().GetId(), st.Clone()
 	after.Servers.Put(id, next)
-	return ops.NamesOf(placement.Stranded(after, id, record.DiskName(d)))
+	return ops.MapViews(after, placement.Stranded(after, id, record.DiskName(d)), func(_ *catalog.State, v *argonv1.Volume) string { return record.QualifiedName(v) })
 }

@@ -150,7 +150,7 @@ func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *arg
 			return nil, err
 		}
 		if lines = append(lines, line); len(changed) > 0 {
-			name := p.View.State().Volumes.Get(found.GetVolumeId()).GetMeta().GetName()
+			name := record.QualifiedName(p.View.State().Volumes.Get(found.GetVolumeId()))
 			p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), name, "replica-adopted", line.GetText())
 		}
 	}
@@ -218,7 +218,7 @@ func (a adoption) plan(found *argonv1.FoundReplica) (line *argonv1.Hint, changed
 		i = proto.CloneOf(i)
 		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: a.serverID})
 		changed = append(changed, i)
-		line.Text += fmt.Sprintf("; it is readable once image %s has been copied to this server", i.GetMeta().GetName())
+		line.Text += fmt.Sprintf("; it is readable once image %s has been copied to this server", record.QualifiedName(i))
 	}
 	return line, changed, nil
 }

@@ -123,9 +123,9 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 		switch {
 		case v.GetRemoving():
 		case driver.Of(v).Local:
-			local = append(local, v.GetMeta().GetName())
+			local = append(local, record.QualifiedName(v))
 		case apiview.HasOnlyInSyncReplica(st, v, id) && !replicaFits(after, v):
-			stuck = append(stuck, v.GetMeta().GetName())
+			stuck = append(stuck, record.QualifiedName(v))
 		}
 	}
 	if len(local) > 0 {

@@ -122,18 +122,18 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	var machines, volumes, replicas, local []string
 	for _, m := range ops.SortByName(st.MachinesOn(id)) {
 		if m.GetAssignment().GetServerId() == id {
-			machines = append(machines, m.GetMeta().GetName())
+			machines = append(machines, record.QualifiedName(m))
 		}
 	}
 	for _, v := range ops.SortByName(st.VolumesOn(id)) {
 		switch {
 		case v.GetRemoving():
 		case alive && driver.Home(v) == id:
-			local = append(local, v.GetMeta().GetName())
+			local = append(local, record.QualifiedName(v))
 		case apiview.HasOnlyInSyncReplica(st, v, id):
-			volumes = append(volumes, v.GetMeta().GetName())
+			volumes = append(volumes, record.QualifiedName(v))
 		case slices.Contains(record.ReplicaServers(v), id):
-			replicas = append(replicas, v.GetMeta().GetName())
+			replicas = append(replicas, record.QualifiedName(v))
 		}
 	}
 	images := apiview.SoleImageCopies(st, id)

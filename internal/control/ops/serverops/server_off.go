@@ -33,7 +33,7 @@ func (s Servers) ConfirmServerOff(ctx context.Context, req *argonv1.ConfirmServe
 	}
 	res := &argonv1.ConfirmServerOffResponse{}
 	for _, m := range assigned {
-		res.Released = append(res.Released, m.GetMeta().GetName())
+		res.Released = append(res.Released, record.QualifiedName(m))
 	}
 	if req.GetDryRun() {
 		return res, nil

@@ -66,7 +66,7 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 	}
 	for v := range st.VolumesOn(next.GetMeta().GetId()) {
 		if driver.Home(v) == next.GetMeta().GetId() {
-			return ops.Errorf(ops.ReasonUnsuitable, "%s needs the store role for local volume %s: remove the volume first", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, v.GetMeta().GetName())
+			return ops.Errorf(ops.ReasonUnsuitable, "%s needs the store role for local volume %s: remove the volume first", ops.Resource{Kind: "server", Name: next.GetMeta().GetName()}, record.QualifiedName(v))
 		}
 	}
 	return nil

@@ -102,7 +102,7 @@ func checkPortsFree(st *catalog.State, store string) error {
 	for m := range st.MachinesPublished() {
 		for _, p := range m.GetSpec().GetPorts() {
 			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {
-				return ops.Errorf(ops.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes", subject(store), p.GetClusterPort(), record.Noun(m), m.GetMeta().GetName())
+				return ops.Errorf(ops.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes", subject(store), p.GetClusterPort(), record.Noun(m), record.QualifiedName(m))
 			}
 		}
 	}

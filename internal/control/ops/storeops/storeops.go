@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
@@ -195,7 +196,7 @@ func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
 		// A volume that has moved away stays listed until its old image has been deleted.
 		needed := !v.GetRemoving() && (v.GetStoreName() == name || v.GetMove().GetStore() == name)
 		if !force || needed {
-			volumes = append(volumes, v.GetMeta().GetName())
+			volumes = append(volumes, record.QualifiedName(v))
 		}
 	}
 	for _, share := range ops.SortByName(st.SharesIn(name)) {
