@@ -23,9 +23,6 @@ func TestAccessCommands(t *testing.T) {
 		{"", "--project shop volume create big --size 2GiB", "storage quota exceeded"},
 		{"", "--project shop volume show data", "`argon --project shop volume ls`"},
 		{"", "--project= volume rm data", "--project is empty"},
-		{"", "--project shop volume create small --size 8MiB", "small"},
-		{"", "volume ls -A", " shop "},
-		{"", "--project shop volume rm small", "removed"},
 		{"", "--project shopp machine ls", `project "shopp" does not exist`},
 		{"short", "user create alice --password-stdin", "invalid password length"},
 		{"", "user create alice --password-stdin", "password is missing"},
@@ -41,6 +38,8 @@ func TestAccessCommands(t *testing.T) {
 		{documents, "apply -f -", "bob@example.com"},
 		{"", "user show bob@example.com", "cluster viewer, editor in project lab"},
 		{"", "project show lab", "0 of 0"},
+		{"", "--project lab volume create small --size 8MiB", "small"},
+		{"", "volume ls -A", " lab "},
 		{"{kind: user, name: eve, password: hunter2hunter2}", "apply -f -", "cannot contain a password"},
 		{"", "project rm shop", "project shop removed"},
 	} {

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -94,11 +95,15 @@ func newHTTPServer(h http.Handler, logger *slog.Logger) *http.Server {
 }
 
 // debugWriter logs HTTP server errors at debug level, because errors on a single connection are
-// rarely significant.
+// rarely significant. A handler's panic is logged as an error.
 type debugWriter struct{ log *slog.Logger }
 
 func (q debugWriter) Write(p []byte) (int, error) {
-	q.log.Debug("connection failed", "err", string(p))
+	level := slog.LevelDebug
+	if bytes.HasPrefix(p, []byte("http: panic")) || bytes.HasPrefix(p, []byte("http2: panic")) {
+		level = slog.LevelError
+	}
+	q.log.Log(context.Background(), level, "connection failed", "err", string(p))
 	return len(p), nil
 }
 

@@ -87,7 +87,7 @@ type Container struct {
 	// and threads. Zero selects the default.
 	LayerBytes int64
 	PidsLimit  uint32
-	// Capabilities lists extra Linux capabilities, such as "NET_ADMIN".
+	// Capabilities lists extra Linux capabilities, such as "SYS_PTRACE".
 	Capabilities []string
 	// Health is the health check, or nil for none.
 	Health *Health

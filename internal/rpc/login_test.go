@@ -16,6 +16,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/control/authz"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -150,4 +151,20 @@ func TestBrowserSession(t *testing.T) {
 	}
 	page.ok("Logout", "{}")
 	_, _ = io.Copy(io.Discard, conn) // This returns only once the server has closed the socket.
+}
+
+func TestStolenSessionDoesNotPersist(t *testing.T) {
+	w := newTenants(t)
+	thief := w.member("eve", authz.Viewer, "shop")
+	thief.ok("SetPassword", `{"password": "a long password"}`)
+	token := w.bearer(thief.ok("CreateApiToken", "{}").get("token"))
+	w.skew.Add(int64(11 * time.Hour))
+	_, link, _ := strings.Cut(thief.ok("CreateLoginLink", "{}").get("url"), "#link=")
+	renewed := w.bearer(w.anonymous().ok("Login", `{"linkToken": %q}`, link).get("token"))
+	renewed.ok("WhoAmI", "{}")
+	w.skew.Add(int64(2 * time.Hour))
+	renewed.fails("expired", "WhoAmI", "{}")
+	token.ok("WhoAmI", "{}")
+	w.root.ok("SetPassword", `{"user": "eve", "password": "another password"}`)
+	token.fails("unauthenticated", "WhoAmI", "{}")
 }

@@ -213,3 +213,41 @@ func TestRemovedProjectLeavesNothingToItsNamesake(t *testing.T) {
 		t.Errorf("the new project reads the old audit log: %s", res)
 	}
 }
+
+func TestHostileAppTemplates(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Editor, "shop")
+	w.root.in("lab").ok("CreateMachine", newMachine, "victim", `, "networks": [{"networkId": "default", "mac": "52:54:00:00:00:09"}]`)
+	for _, c := range []struct{ nic, want string }{
+		{`, "addresses": ["127.0.0.1"]`, "not in network default"},
+		{`, "addresses": ["junk"]`, "invalid IP address"},
+		{`, "mac": "52:54:00:00:00:09"`, "has MAC address"},
+		{`}, {"networkId": "default"`, "twice"},
+	} {
+		editor.fails(c.want, "CreateApp", newApp, "x", `, "networks": [{"networkId": "default"`+c.nic+`}]`)
+	}
+	const port = `, "ports": [{"clusterPort": 8080, "guestPort": 80}]`
+	const job = `{"name": "job", "spec": {"job": {"tasks": 1, "schedule": %q}, "template": {"container": {"imageId": "app"}` + port + `}}}`
+	editor.fails("invalid cron schedule", "CreateApp", job, "TZ=x")
+	editor.ok("CreateApp", job, "0 0 1 1 *")
+	w.root.in("lab").fails("published by another project", "CreateApp", newApp, "x", port)
+	editor.fails("limit 64 MiB", "CreateApp", `{"name": "x", "spec": {"instances": 9000, "template": {"container": {"imageId": "app", "environment": ["A=%s"]}}}}`, strings.Repeat("a", 20_000))
+}
+
+func TestEditorsCannotCaptureAddresses(t *testing.T) {
+	w := newTenants(t)
+	w.changeServer("A", func(s *argonv1.Server) {
+		s.Bridges, s.HostAddresses = []string{"br0"}, []string{"10.128.255.1/16", "192.0.2.2/24"}
+	})
+	w.root.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged": {"bridge": "br0", "subnets": ["192.0.2.0/24"], "range": "192.0.2.100-192.0.2.150"}}}`)
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": [1]}}`)
+	editor := w.member("editor", authz.Editor, "shop")
+	editor.fails("only a cluster admin", "CreateNetwork", `{"name": "x", "spec": {"overlay": {"subnets": ["10.200.0.0/24"]}}}`)
+	if res := editor.ok("CreateNetwork", `{"name": "x"}`); !res.has("10.129.0.0/20") {
+		t.Errorf("the subnet is not the first one outside the servers' LAN: %s", res)
+	}
+	editor.ok("CreateMachine", newMachine, "web", "")
+	const floating = `{"name": "x", "spec": {"networkId": "lan", "ips": [%q], "to": {"machineId": "web"}}}`
+	editor.fails("only a cluster admin", "CreateFloatingIP", floating, "10.128.255.254")
+	editor.ok("CreateFloatingIP", floating, "192.0.2.50")
+}

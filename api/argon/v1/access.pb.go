@@ -746,8 +746,11 @@ type Credential struct {
 	Description string                 `protobuf:"bytes,7,opt,name=description,proto3" json:"description,omitempty"`
 	// The IP address from which the credential was created.
 	SourceAddress string `protobuf:"bytes,8,opt,name=source_address,json=sourceAddress,proto3" json:"source_address,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// For a login link that was created in a session: the end of that session. The link's session
+	// ends at the same time, so a session cannot renew itself.
+	SessionExpires *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=session_expires,json=sessionExpires,proto3" json:"session_expires,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Credential) Reset() {
@@ -836,6 +839,13 @@ func (x *Credential) GetSourceAddress() string {
 	return ""
 }
 
+func (x *Credential) GetSessionExpires() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SessionExpires
+	}
+	return nil
+}
+
 var File_argon_v1_access_proto protoreflect.FileDescriptor
 
 const file_argon_v1_access_proto_rawDesc = "" +
@@ -887,7 +897,7 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\vdescription\x18\x01 \x01(\tR\vdescription\x12\x1f\n" +
 	"\voidc_groups\x18\x02 \x03(\tR\n" +
 	"oidcGroups\x12+\n" +
-	"\x05roles\x18\x03 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\"\xb0\x02\n" +
+	"\x05roles\x18\x03 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\"\xf5\x02\n" +
 	"\n" +
 	"Credential\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
@@ -898,7 +908,8 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"secretHash\x124\n" +
 	"\aexpires\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12 \n" +
 	"\vdescription\x18\a \x01(\tR\vdescription\x12%\n" +
-	"\x0esource_address\x18\b \x01(\tR\rsourceAddress*\xb8\x01\n" +
+	"\x0esource_address\x18\b \x01(\tR\rsourceAddress\x12C\n" +
+	"\x0fsession_expires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x0esessionExpires*\xb8\x01\n" +
 	"\n" +
 	"HostAccess\x12\x1b\n" +
 	"\x17HOST_ACCESS_UNSPECIFIED\x10\x00\x12\x19\n" +
@@ -960,11 +971,12 @@ var file_argon_v1_access_proto_depIdxs = []int32{
 	12, // 12: argon.v1.Credential.meta:type_name -> argon.v1.Meta
 	1,  // 13: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
 	14, // 14: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	14, // 15: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_access_proto_init() }

@@ -2237,7 +2237,7 @@ type Container struct {
 	// If set, the container holds a server's mount of the share in MachineSpec.shares. Only
 	// ShareService sets this field.
 	ServerMount *ServerMount `protobuf:"bytes,16,opt,name=server_mount,json=serverMount,proto3" json:"server_mount,omitempty"`
-	// Linux capabilities to add to the default set, such as "NET_ADMIN". See
+	// Linux capabilities to add to the default set, such as "SYS_PTRACE". See
 	// HOST_ACCESS_CAPABILITIES.
 	Capabilities  []string `protobuf:"bytes,42,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
 	unknownFields protoimpl.UnknownFields

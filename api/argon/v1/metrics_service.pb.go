@@ -588,8 +588,9 @@ func (x *ListUsageResponse) GetUsage() []*UsageView {
 }
 
 type PushSamplesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Series        []*Series              `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each series has one sample.
+	Series        []*Series `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -670,9 +671,10 @@ func (*PushSamplesResponse) Descriptor() ([]byte, []int) {
 type FetchSamplesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If empty, all series are returned.
-	Ids              []string `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
-	SinceUnixSeconds int64    `protobuf:"varint,2,opt,name=since_unix_seconds,json=sinceUnixSeconds,proto3" json:"since_unix_seconds,omitempty"`
-	LatestOnly       bool     `protobuf:"varint,3,opt,name=latest_only,json=latestOnly,proto3" json:"latest_only,omitempty"`
+	Ids []string `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
+	// If zero and latest_only is not set, the coarse samples of the whole day are returned.
+	SinceUnixSeconds int64 `protobuf:"varint,2,opt,name=since_unix_seconds,json=sinceUnixSeconds,proto3" json:"since_unix_seconds,omitempty"`
+	LatestOnly       bool  `protobuf:"varint,3,opt,name=latest_only,json=latestOnly,proto3" json:"latest_only,omitempty"`
 	// Continues a response that had more set.
 	AfterId       string `protobuf:"bytes,4,opt,name=after_id,json=afterId,proto3" json:"after_id,omitempty"`
 	unknownFields protoimpl.UnknownFields

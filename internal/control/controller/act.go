@@ -119,6 +119,9 @@ func (o Options) change(ctx context.Context, actions []Action) (done, left []Act
 		o.Log.Debug("catalog is full; skipping change", "change", actions[0].Why, "err", err)
 	case errors.Is(err, catalog.ErrConflict), errors.Is(err, catalog.ErrNotFound), errors.Is(err, catalog.ErrExists):
 		o.Log.Debug("change conflicts with a concurrent update", "change", actions[0].Why)
+	case !catalog.Unavailable(err) && !errors.Is(err, catalog.ErrIndeterminate) && ctx.Err() == nil:
+		// One invalid record must not delay the failover of others.
+		o.Log.Error("the catalog rejected a change", "change", actions[0].Why, "err", err)
 	default:
 		return nil, actions, fmt.Errorf("%s: %w", actions[0].Why, err)
 	}

@@ -57,8 +57,11 @@ func TestConflictDoesNotBlockBatch(t *testing.T) {
 		}
 		actions = append(actions, Action{Why: fmt.Sprint(i), Put: []proto.Message{next}})
 	}
+	// etcd rejects a transaction that writes a key twice.
+	twice := &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}}
+	actions = append([]Action{{Why: "invalid", Create: []proto.Message{twice, proto.CloneOf(twice)}}}, actions...)
 	done, left, err := Options{Store: store, Log: slog.New(slog.DiscardHandler)}.change(ctx, actions)
-	if err != nil || len(done) != 4 || len(left) != 1 || left[0].Why != "2" {
+	if err != nil || len(done) != 4 || len(left) != 2 || left[1].Why != "2" {
 		t.Errorf("%d actions applied, unapplied %v, error %v", len(done), left, err)
 	}
 	machines, err := store.Machines.List(ctx)

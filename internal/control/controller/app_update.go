@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
@@ -35,8 +36,13 @@ func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machin
 	cause := cmp.Or(instances[i].GetStatus().GetReason(), fmt.Sprintf("update deadline of %v exceeded", deadline))
 	why := fmt.Sprintf("instance %d did not become healthy: %s", instances[i].GetInstanceOf().GetNumber(), cause)
 	if apps.RollsBack(g.GetSpec(), g.GetHistory()[good].GetSpec()) {
-		p.rollBack(g, good, why)
-		return true
+		err := p.checkRollbackQuota(g, good)
+		if err == nil {
+			p.rollBack(g, good, why)
+			return true
+		}
+		p.wait()
+		why += "; cannot roll back: " + err.Error()
 	}
 	if problem != "" {
 		why += "; " + problem
@@ -57,6 +63,20 @@ func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 		return true
 	}
 	return p.statusOlderThan(m, deadline)
+}
+
+// checkRollbackQuota returns an error if a rollback would exceed the project's quota. That is possible
+// because a rollback combines the earlier template with the current number of instances.
+func (p *Planner) checkRollbackQuota(g *argonv1.App, good int) error {
+	quota := p.st.ProjectByKey(g.GetMeta().GetProject()).GetSpec().GetQuota()
+	if quota == nil {
+		return nil
+	}
+	next, after := proto.CloneOf(g), p.st.Clone()
+	next.Spec = apps.RolledBack(g.GetSpec(), g.GetHistory()[good].GetSpec())
+	after.Apps.Put(g.GetMeta().GetId(), next)
+	_, err := tenancy.CheckQuota(quota, tenancy.UsageOf(p.st.InProjectOf(g)), tenancy.UsageOf(after.InProjectOf(g)))
+	return err
 }
 
 // rollBack returns an app to an earlier revision. The "good" argument is the index of that revision

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -146,5 +147,32 @@ func TestAppVolumesGrow(t *testing.T) {
 	}
 	if r.Volumes.Len() != 3 || r.minHealthy != 3 {
 		t.Errorf("%d volumes, and at least %d instances ran; want 3 and 3", r.Volumes.Len(), r.minHealthy)
+	}
+}
+
+func TestRollbackRespectsQuota(t *testing.T) {
+	r := newAppCluster(t, webApp(), "a", "b", "c")
+	r.Projects.Put("p", &argonv1.Project{
+		Meta: &argonv1.Meta{Id: "p", Name: "default"},
+		Spec: &argonv1.ProjectSpec{Quota: &argonv1.Quota{MemoryBytes: proto.Uint64(256 << 20)}},
+	})
+	r.settle()
+	g := updated(r.Apps.Get("g"), "new")
+	g.Spec.Instances, g.Spec.Template.MemoryBytes = 8, 4<<20
+	r.Apps.Put("g", g)
+	r.unhealthy = "new"
+	r.advance(150 * time.Second)
+	if g = r.Apps.Get("g"); !strings.Contains(g.GetProblem(), "cannot roll back: memory quota") {
+		t.Errorf("the update is not paused: %v", g)
+	}
+}
+
+func TestInstanceDoesNotTakeAnotherWorkloadsPort(t *testing.T) {
+	g := webApp()
+	g.Spec.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}
+	st := catalog.NewState()
+	st.Machines.Put("m", &argonv1.Machine{Meta: &argonv1.Meta{Id: "m", Project: "lab"}, Spec: g.GetSpec().GetTemplate()})
+	if apps.ApplySpec(st, g, &argonv1.Machine{Meta: &argonv1.Meta{Id: "i"}, InstanceOf: &argonv1.InstanceOf{}}) == nil {
+		t.Error("two workloads publish one port")
 	}
 }

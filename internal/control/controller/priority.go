@@ -36,12 +36,12 @@ func (p *Planner) preemptFor(m *argonv1.Machine) (waits string) {
 	var names []string
 	for other := range p.st.MachinesMoving() {
 		if other.GetAssignment().GetMove().GetPreemptedBy() == id {
-			names = append(names, other.GetMeta().GetName())
+			names = append(names, nameFor(m, other))
 		}
 	}
 	if len(names) == 0 {
 		_, others := p.ledger.Preempt(machines.Demand(p.st, m), func(o *argonv1.Machine) bool {
-			return record.Priority(o) < own && record.ToRun(o) && o.GetAssignment().GetMove() == nil && o.GetAssignment().GetMigration() == nil
+			return outranks(m, o) && record.ToRun(o) && o.GetAssignment().GetMove() == nil && o.GetAssignment().GetMigration() == nil
 		})
 		for _, o := range others {
 			p.preempt(o, m)
@@ -52,6 +52,13 @@ func (p *Planner) preemptFor(m *argonv1.Machine) (waits string) {
 		return ""
 	}
 	return fmt.Sprintf("waiting for lower-priority %s to stop", strings.Join(names, ", "))
+}
+
+// outranks reports whether m may preempt other. Every editor can choose the highest priority, so a
+// workload yields to another project only if its own priority is low.
+func outranks(m, other *argonv1.Machine) bool {
+	rank := record.Priority(other)
+	return rank < record.Priority(m) && (rank < 0 || other.GetMeta().GetProject() == m.GetMeta().GetProject())
 }
 
 func (p *Planner) preempt(o, to *argonv1.Machine) {

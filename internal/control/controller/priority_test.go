@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -44,5 +46,26 @@ func TestPriorities(t *testing.T) {
 	b.settle()
 	if got := runs(); len(got) != 12 {
 		t.Errorf("capacity for all machines, but running: %v", got)
+	}
+}
+
+func TestOtherProjectsYieldOnlyAtLowPriority(t *testing.T) {
+	b := newBalanceCluster(t, argonv1.Balance_BALANCE_OFF)
+	for m := range b.Machines.Values() {
+		m.Spec.MemoryBytes, m.Spec.VolumeIds = 4*gib, nil
+	}
+	b.Machines.Get("m0").Spec.Priority = argonv1.Priority_PRIORITY_LOW
+	for _, m := range slices.Collect(b.MachinesOn("b")) {
+		m = proto.CloneOf(m)
+		m.Meta.Project, m.Spec.Priority = "shop", argonv1.Priority_PRIORITY_HIGHEST
+		b.Machines.Put(m.GetMeta().GetId(), m)
+	}
+	b.Leases.Delete("b")
+	b.changes.All = true
+	b.settle()
+	for id, m := range b.Machines.All() {
+		if m.GetMeta().GetProject() == "" && record.Running(m) == (id == "m0") {
+			t.Errorf("machine %s: running = %t", id, record.Running(m))
+		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -46,6 +47,12 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 			if err := checkHostAccess(st, project, w); err != nil {
 				return err
 			}
+		}
+	}
+	if !admin {
+		if size := tenancy.DefinitionBytes(next); size > tenancy.MaxDefinitionBytes && size > tenancy.DefinitionBytes(st) {
+			return Errorf(ReasonTooMany, "project %s: the definitions of its machines, app instances and secrets would take %s (limit %s)",
+				project.GetMeta().GetName(), humanize.IBytes(size), humanize.IBytes(tenancy.MaxDefinitionBytes))
 		}
 	}
 	quota := project.GetSpec().GetQuota()

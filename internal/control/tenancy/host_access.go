@@ -15,7 +15,7 @@ const firstUnprivilegedPort = 1024
 // Need is one use of a host feature by a workload.
 type Need struct {
 	Feature argonv1.HostAccess
-	// What describes the use, as in "capability NET_ADMIN".
+	// What describes the use, as in "capability SYS_PTRACE".
 	What string
 }
 

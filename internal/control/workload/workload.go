@@ -7,6 +7,8 @@
 package workload
 
 import (
+	"slices"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -93,4 +95,11 @@ func Next(w Workload, on Server) Step {
 		return Leave
 	}
 	return Stay
+}
+
+// Publishes reports whether a spec publishes the cluster port and protocol of p.
+func Publishes(s *argonv1.MachineSpec, p *argonv1.PublishedPort) bool {
+	return slices.ContainsFunc(s.GetPorts(), func(own *argonv1.PublishedPort) bool {
+		return own.GetClusterPort() == p.GetClusterPort() && own.GetUdp() == p.GetUdp()
+	})
 }

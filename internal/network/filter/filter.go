@@ -10,6 +10,7 @@
 package filter
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -22,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -307,6 +309,26 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 		}
 	}
 	host.add(drop)
+
+	// The traffic of a user-mode NIC comes from QEMU's sockets on this host. Like an external host, such
+	// a machine may reach an overlay only through a floating IP.
+	rules{c, t, c.AddChain(&nftables.Chain{
+		Table: t, Name: "user_mode", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityFilter,
+	})}.add(
+		join(not(to(bridges)), accept),
+		join(redirected(), accept),
+		join(sentByHypervisor(), drop),
+	)
+}
+
+// sentByHypervisor matches a packet whose socket belongs to the Unix user of a machine.
+func sentByHypervisor() exprs {
+	native := func(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
+	return exprs{
+		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: native(^uint32(1<<confine.UserBits - 1)), Xor: native(0)},
+		equals(native(confine.FirstUser)),
+	}
 }
 
 // forwardingRules adds the rules that forward outbound traffic from the networks that allow it.

@@ -14,6 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
@@ -336,5 +337,34 @@ func TestRate(t *testing.T) {
 	}
 	if took := time.Since(begun); took < time.Second {
 		t.Errorf("sent two million bytes in %v, want at least 1s", took)
+	}
+}
+
+func TestUserModeNICCannotReachOverlays(t *testing.T) {
+	w := newTestbed(t)
+	listen(t, w.machine, ":80")
+	listen(t, w.outside, ":80")
+	w.apply()
+	for _, tt := range []struct {
+		uid  int
+		to   string
+		want bool
+	}{{0, webAddress, true}, {confine.FirstUser + 7, webAddress, false}, {confine.FirstUser + 7, externalAddress, true}} {
+		d := net.Dialer{Timeout: blockedTimeout}
+		if tt.want {
+			d.Timeout = timeout
+		}
+		err := w.server.Try(func() error {
+			_ = unix.Setfsuid(tt.uid) // A socket belongs to the file system UID of its thread.
+			defer unix.Setfsuid(0)
+			conn, err := d.DialContext(t.Context(), "tcp", tt.to+":80")
+			if err != nil {
+				return err
+			}
+			return conn.Close()
+		})
+		if (err == nil) != tt.want {
+			t.Errorf("user %d connects to %s: %v", tt.uid, tt.to, err)
+		}
 	}
 }

@@ -182,7 +182,7 @@ func resolveAppNetworks(st *catalog.State, g *argonv1.App) error {
 			return ops.Invalidf("%s: cannot publish ports: its instances have their own addresses in bridged network %s", is, in.GetMeta().GetName())
 		}
 	}
-	return nil
+	return networkops.CheckTemplateNICs(st, g)
 }
 
 func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
@@ -241,8 +241,11 @@ func checkAppFits(st *catalog.State, g *argonv1.App) error {
 	next := st.Clone()
 	next.Apps.Put(g.GetMeta().GetId(), g)
 	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new", Project: st.Project()}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()}}
-	if slices.ContainsFunc(slices.Collect(st.InstancesOf(g.GetMeta().GetId())), record.Healthy) {
-		return nil // a healthy instance is already placed
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		if has, want := m.GetSpec(), one.GetSpec(); record.Healthy(m) && has.GetCpus() >= want.GetCpus() && has.GetMemoryBytes() >= want.GetMemoryBytes() {
+			return nil // An instance of this size is already placed.
+		}
+		next.Machines.Delete(m.GetMeta().GetId()) // Its replacement can use its capacity.
 	}
 	if _, err := machines.Place(placement.NewLedger(next), one); err != nil {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", is, err)

@@ -66,13 +66,19 @@ func (s Auth) changeAccount(ctx context.Context, name, currentPassword string, c
 	return err
 }
 
-// SetPassword sets a user's password.
+// SetPassword sets a user's password. Replacing a password also revokes the user's API tokens, because
+// anyone who knew the old password could have created one.
 func (s Auth) SetPassword(ctx context.Context, req *argonv1.SetPasswordRequest) (*argonv1.SetPasswordResponse, error) {
 	hash, err := accessops.HashPassword(ctx, s.Hasher, req.GetPassword())
 	if err != nil {
 		return nil, err
 	}
-	err = s.changeAccount(ctx, req.GetUser(), req.GetCurrentPassword(), func(_ *catalog.State, _ *catalog.Txn, u *argonv1.User) error {
+	err = s.changeAccount(ctx, req.GetUser(), req.GetCurrentPassword(), func(st *catalog.State, txn *catalog.Txn, u *argonv1.User) error {
+		for c := range st.Credentials.Values() {
+			if u.GetPasswordHash() != "" && c.GetUserId() == u.GetMeta().GetId() && c.GetType() == typeToken {
+				txn.Delete(c)
+			}
+		}
 		u.PasswordHash = hash
 		return nil
 	})

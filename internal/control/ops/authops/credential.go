@@ -113,6 +113,9 @@ func (s Auth) CreateLoginLink(ctx context.Context, req *argonv1.CreateLoginLinkR
 		return nil, err
 	}
 	link := &argonv1.Credential{Type: typeLink}
+	if own := callerCredential(ctx, s.Parts.CachedState(ctx)); own.GetType() == typeSession && own.GetUserId() == u.GetMeta().GetId() {
+		link.SessionExpires = own.GetExpires()
+	}
 	token, err := s.delegate(ctx, u, link, linkTTL)
 	if err != nil {
 		return nil, err

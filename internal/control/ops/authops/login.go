@@ -89,7 +89,11 @@ func (s Auth) login(ctx context.Context, req *argonv1.LoginRequest) (*argonv1.Lo
 			return ops.Errorf(ops.ReasonLoginFailed, "user %s is disabled", u.GetMeta().GetName())
 		}
 		c := &argonv1.Credential{Type: typeSession, Description: method}
-		res.Token, err = s.issue(ctx, st, txn, u, c, sessionTTL)
+		ttl := sessionTTL
+		if end := authn.FindCredential(st, req.GetLinkToken()).GetSessionExpires(); end != nil {
+			ttl = end.AsTime().Sub(s.Parts.Now())
+		}
+		res.Token, err = s.issue(ctx, st, txn, u, c, ttl)
 		res.Expires, res.User, res.Servers = c.GetExpires(), accessops.UserView(st, u), trustedServers(st)
 		return err
 	})

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -90,16 +91,8 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 				return ops.Errorf(ops.ReasonInUse, "%s: port %s is used by server %s for %s: publish another port", is, word, s.GetMeta().GetName(), what)
 			}
 		}
-		for m := range st.MachinesAt(p.GetClusterPort()) {
-			same := func(other *argonv1.PublishedPort) bool {
-				return other.GetClusterPort() == p.GetClusterPort() && other.GetUdp() == p.GetUdp()
-			}
-			if !st.Owns(m) && slices.ContainsFunc(m.GetSpec().GetPorts(), same) {
-				return ops.Errorf(ops.ReasonInUse, "%s: port %s is already published by another project: choose another port", is, word)
-			}
-			if cmp.Or(m.GetInstanceOf().GetApp(), m.GetMeta().GetName()) != machine && slices.ContainsFunc(m.GetSpec().GetPorts(), same) { // CheckPorts validates the machine's own ports.
-				return ops.Errorf(ops.ReasonInUse, "%s: port %s is already published by %s: choose another port", is, word, volumeops.DescribeOwner(m))
-			}
+		if owner := otherPublisher(st, machine, p); owner != "" {
+			return ops.Errorf(ops.ReasonInUse, "%s: port %s is already published by %s: choose another port", is, word, owner)
 		}
 	}
 	return nil
@@ -127,6 +120,31 @@ func reservedPortUse(s *argonv1.Server, p *argonv1.PublishedPort) string {
 		return "the app etcd"
 	case bus.Port:
 		return "app messaging"
+	}
+	return ""
+}
+
+// otherPublisher describes the owner of a published port. It returns "" if the port is free or belongs
+// to the named workload. An app keeps its ports while it has no instance.
+func otherPublisher(st *catalog.State, name string, p *argonv1.PublishedPort) string {
+	const hidden = "another project"
+	for m := range st.MachinesAt(p.GetClusterPort()) {
+		switch {
+		case !workload.Publishes(m.GetSpec(), p):
+		case !st.Owns(m):
+			return hidden
+		case cmp.Or(m.GetInstanceOf().GetApp(), m.GetMeta().GetName()) != name:
+			return volumeops.DescribeOwner(m)
+		}
+	}
+	for g := range st.Apps.Values() {
+		switch {
+		case !workload.Publishes(g.GetSpec().GetTemplate(), p):
+		case !st.Owns(g):
+			return hidden
+		case g.GetMeta().GetName() != name:
+			return ops.Describe(st, record.AppNoun(g), g)
+		}
 	}
 	return ""
 }

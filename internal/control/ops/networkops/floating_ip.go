@@ -38,6 +38,9 @@ func (s FloatingIPs) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFl
 	}
 	view, err := s.change(ctx, func(_ *ops.Parts, st *catalog.State, txn *catalog.Txn) (*argonv1.FloatingIP, error) {
 		a, m, err := planFloatingIP(st, req)
+		if err == nil && !ops.IsClusterAdmin(ctx, st) {
+			err = checkTenantFloatingIP(st, a)
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -70,7 +71,7 @@ func CheckMACsFree(st *catalog.State, machine string, list []*argonv1.NetworkInt
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {
 			if !st.Owns(user) || user.GetMeta().GetName() != machine {
-				return ops.Errorf(ops.ReasonInUse, "%s: %s has MAC address %s: choose another address", ops.Resource{Kind: "machine", Name: machine}, ops.Describe(st, "machine", user), n.GetMac())
+				return errMACInUse(st, machine, user, n)
 			}
 		}
 	}
@@ -191,4 +192,42 @@ func NetworkID(st *catalog.State, name string) string {
 		return n.GetMeta().GetId()
 	}
 	return name
+}
+
+// CheckTemplateNICs applies the rules for a machine's addresses to the instance template of an app,
+// whose network IDs must be resolved. It converts the requested addresses to canonical form.
+func CheckTemplateNICs(st *catalog.State, g *argonv1.App) error {
+	// The app's first instance may already have the requested addresses.
+	instance := &argonv1.Machine{Meta: &argonv1.Meta{Name: g.GetMeta().GetName()}}
+	first := catalog.NamedIn(&st.Machines, st.Project(), apps.Name(g, 1))
+	if first.GetInstanceOf().GetAppId() == g.GetMeta().GetId() {
+		instance.Meta.Id = first.GetMeta().GetId()
+	}
+	seen := map[string]bool{}
+	for _, nic := range g.GetSpec().GetTemplate().GetNetworks() {
+		n := st.Networks.Get(nic.GetNetworkId())
+		if seen[nic.GetNetworkId()] {
+			return ops.Invalidf("app %s would be in network %s twice", g.GetMeta().GetName(), n.GetMeta().GetName())
+		}
+		seen[nic.GetNetworkId()] = true
+		for user := range st.MachinesWithMAC(nic.GetMac()) {
+			if user.GetMeta().GetId() != instance.GetMeta().GetId() {
+				return errMACInUse(st, g.GetMeta().GetName(), user, nic)
+			}
+		}
+		if len(nic.GetAddresses()) == 0 {
+			continue
+		}
+		if _, err := addresses(st, instance, n, nic.GetAddresses()); err != nil {
+			return err
+		}
+		for i, text := range nic.GetAddresses() {
+			nic.Addresses[i] = netip.MustParseAddr(text).String()
+		}
+	}
+	return nil
+}
+
+func errMACInUse(st *catalog.State, machine string, user *argonv1.Machine, nic *argonv1.NetworkInterface) error {
+	return ops.Errorf(ops.ReasonInUse, "%s: %s has MAC address %s: choose another address", ops.Resource{Kind: "machine", Name: machine}, ops.Describe(st, "machine", user), nic.GetMac())
 }

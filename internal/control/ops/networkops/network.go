@@ -46,7 +46,7 @@ func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkR
 			return err
 		}
 		if !admin {
-			if err := checkTenantNetwork(st, n); err != nil {
+			if err := checkTenantNetwork(st, req); err != nil {
 				return err
 			}
 		}
@@ -113,7 +113,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	}
 	taken, whose := takenSubnets(st)
 	if len(overlay.GetSubnets()) == 0 {
-		p, err := ipam.FreeSubnet(Pool, poolBits(st), taken)
+		p, err := ipam.FreeSubnet(Pool, poolBits(st), slices.Concat(taken, onLinkSubnets(st)))
 		if err != nil {
 			return nil, ops.Errorf(ops.ReasonTooMany, "%s: %w: specify a subnet in another range", ops.Resource{Kind: "network", Name: name}, err)
 		}
@@ -152,6 +152,19 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 	}
 	slices.SortFunc(list, func(a, b netip.Prefix) int { return a.Addr().Compare(b.Addr()) })
 	return list, nil
+}
+
+// onLinkSubnets returns the subnets of the servers' own networks. It omits any that covers all of Pool,
+// such as a flat 10.0.0.0/8, because no automatic subnet would remain.
+func onLinkSubnets(st *catalog.State) (list []netip.Prefix) {
+	for s := range st.Servers.Values() {
+		for _, text := range s.GetHostAddresses() {
+			if p, err := netip.ParsePrefix(text); err == nil && p.Bits() > Pool.Bits() {
+				list = append(list, p.Masked())
+			}
+		}
+	}
+	return list
 }
 
 // takenSubnets returns the address ranges that are already in use, with the owner of each: the

@@ -1,13 +1,13 @@
 package networkops
 
 import (
+	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
@@ -35,15 +35,25 @@ func poolBits(st *catalog.State) int {
 
 // checkTenantNetwork checks a new overlay of a caller who is not a cluster admin. Servers route an
 // overlay's subnets to it, so an arbitrary subnet could capture their traffic to any other host.
-func checkTenantNetwork(st *catalog.State, n *argonv1.Network) error {
-	is := ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}
-	for _, p := range record.Subnets(n) {
-		if inPool := Pool.Contains(p.Addr()) && p.Bits() >= poolBits(st); !inPool && p != ipam.UniqueLocal(n.GetMeta().GetId()) {
-			return ops.Errorf(ops.ReasonNotAllowed, "%s: only a cluster admin may use subnet %s: omit the subnet, or choose a /%d or smaller in %s", is, p, poolBits(st), Pool)
-		}
+func checkTenantNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) error {
+	is := ops.Resource{Kind: "network", Name: req.GetName()}
+	if len(req.GetSpec().GetOverlay().GetSubnets()) > 0 {
+		return ops.Errorf(ops.ReasonNotAllowed, "%s: only a cluster admin may choose a subnet: omit the subnet to get a free one", is)
 	}
 	if len(slices.Collect(st.Networks.InProject())) >= maxTenantNetworks {
 		return ops.Errorf(ops.ReasonTooMany, "%s: the project has %d networks, and only a cluster admin may create more", is, maxTenantNetworks)
+	}
+	return nil
+}
+
+// checkTenantFloatingIP checks a new floating IP of a caller who is not a cluster admin. An address
+// outside the network's subnet could belong to any host that the servers or their BGP peer can reach.
+func checkTenantFloatingIP(st *catalog.State, a *argonv1.FloatingIP) error {
+	n := st.Networks.Get(a.GetSpec().GetNetworkId())
+	for _, ip := range a.GetSpec().GetIps() {
+		if !slices.ContainsFunc(record.Subnets(n), func(p netip.Prefix) bool { return p.Contains(netip.MustParseAddr(ip)) }) {
+			return ops.Errorf(ops.ReasonNotAllowed, "floating-ip %s: only a cluster admin may use %s, which is not in a subnet of network %s", a.GetMeta().GetName(), ip, n.GetMeta().GetName())
+		}
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"slices"
 	"strings"
@@ -63,6 +64,9 @@ func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 		return forwardExport(ctx, s.Parts, req, what.servers[0], to)
 	}
 	err = export(ctx, s.Parts, what, to)
+	if errors.Is(err, fs.ErrClosed) && !record.External(what.volume) {
+		return ops.Errorf(ops.ReasonUnavailable, "volume %s: the replica that was being exported has been moved or removed: try again", req.GetVolume())
+	}
 	if errors.Is(err, volume.ErrDamaged) {
 		return ops.Errorf(ops.ReasonDamaged, "%w", err).
 			Suggest(ops.Remedy(ops.ActionScrub, "volume", req.GetVolume()))

@@ -8,6 +8,7 @@ package apps
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -168,6 +170,9 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 			return err
 		}
 	}
+	if err := checkClaims(st, g, m); err != nil {
+		return err
+	}
 	m.Spec.VolumeIds, m.Spec.Container.Mounts = nil, nil
 	for _, v := range g.GetSpec().GetVolumes() {
 		name := VolumeName(v, number)
@@ -185,6 +190,33 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	}
 	if machines.HasLocalVolume(st, m) {
 		m.Spec.OnFailure = cmp.Or(m.GetSpec().GetOnFailure(), argonv1.FailoverPolicy_FAILOVER_POLICY_STAY)
+	}
+	return nil
+}
+
+// checkClaims returns an error if another workload has an address or a published port that an app's
+// template names. Such a conflict can arise after the API has accepted the template, while the app has
+// no instance or before an automatic rollback.
+func checkClaims(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
+	for _, nic := range g.GetSpec().GetTemplate().GetNetworks() {
+		users := slices.Collect(st.MachinesWithMAC(nic.GetMac()))
+		for _, address := range nic.GetAddresses() {
+			users = slices.AppendSeq(users, st.MachinesWithAddress(nic.GetNetworkId(), address))
+		}
+		if slices.ContainsFunc(users, func(user *argonv1.Machine) bool { return user.GetMeta().GetId() != m.GetMeta().GetId() }) {
+			return errors.New("another workload has the requested IP or MAC address")
+		}
+	}
+	for _, p := range m.GetSpec().GetPorts() {
+		for user := range st.MachinesAt(p.GetClusterPort()) {
+			if !workload.Publishes(user.GetSpec(), p) {
+				continue
+			}
+			if user.GetInstanceOf().GetAppId() != g.GetMeta().GetId() {
+				return fmt.Errorf("another workload publishes port %s", record.FormatPort(p.GetClusterPort(), p.GetUdp()))
+			}
+			break // A port has one owner.
+		}
 	}
 	return nil
 }

@@ -2,8 +2,9 @@ package apps
 
 import (
 	"fmt"
+	"strings"
 	"time"
-	_ "time/tzdata" // embed the time zone database, because a server that schedules a cron job may lack one
+	_ "time/tzdata"
 
 	"github.com/robfig/cron/v3"
 
@@ -51,6 +52,9 @@ func schedule(at, zone string) (cron.Schedule, error) {
 	where, err := time.LoadLocation(zone)
 	if err != nil {
 		return nil, fmt.Errorf("unknown time zone %q (want a name such as Europe/Berlin)", zone)
+	}
+	if strings.Contains(at, "TZ=") { // The parser panics if no expression follows this prefix.
+		return nil, fmt.Errorf("invalid cron schedule %q: set the time zone separately", at)
 	}
 	s, err := cron.ParseStandard(at)
 	if err != nil {

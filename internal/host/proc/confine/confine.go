@@ -32,11 +32,11 @@ type Users struct {
 }
 
 const (
-	// firstUser and userBits define the UID range, which is above the ranges that systemd and
+	// FirstUser and UserBits define the UID range, which is above the ranges that systemd and
 	// container runtimes allocate (see systemd's UIDS-GIDS.md). The users need no entry in
 	// /etc/passwd.
-	firstUser = 0x7000_0000
-	userBits  = 24
+	FirstUser = 0x7000_0000
+	UserBits  = 24
 )
 
 // Find determines whether guests can run as separate Unix users. It lets those users traverse, but
@@ -108,7 +108,7 @@ func (u Users) Of(machineID string) uint32 {
 	}
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(machineID)) // Hash writes never fail.
-	return firstUser + h.Sum32()&(1<<userBits-1)
+	return FirstUser + h.Sum32()&(1<<UserBits-1)
 }
 
 // Credential returns the credentials for the process that tests whether hardware acceleration

@@ -16,7 +16,7 @@ func TestUser(t *testing.T) {
 		t.Errorf("got UIDs %d and %d, want distinct and stable UIDs", a, b)
 	}
 	for _, u := range []uint32{a, b} {
-		if u < firstUser || u >= firstUser+1<<userBits {
+		if u < FirstUser || u >= FirstUser+1<<UserBits {
 			t.Errorf("UID %d is out of range", u)
 		}
 	}
@@ -67,10 +67,10 @@ func TestChownDir(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := (Users{enabled: true}).chownDir(guest, firstUser); err != nil {
+	if err := (Users{enabled: true}).chownDir(guest, FirstUser); err != nil {
 		t.Fatal(err)
 	}
-	for path, want := range map[string]uint32{secret: 0, guest: firstUser, filepath.Join(guest, "seed.iso"): firstUser} {
+	for path, want := range map[string]uint32{secret: 0, guest: FirstUser, filepath.Join(guest, "seed.iso"): FirstUser} {
 		st, err := os.Stat(path)
 		if err != nil {
 			t.Fatal(err)
