@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -64,6 +65,23 @@ func TestLeaderFollowsEtcd(t *testing.T) {
 	}
 	w.electEtcd(c)
 	w.waitForLeader(c)
+}
+
+// A leader that loses the vote role cannot delete the leader key.
+func TestConfinedLeaderIsReplaced(t *testing.T) {
+	t.Parallel()
+	w := newTestCluster(t)
+	a, b := w.first(), w.server()
+	mustSucceed(t, b.joinWith(a.token(time.Hour), "s2", compute))
+	w.waitForLeader(a)
+	_, err := a.member.Client().Put(t.Context(), lease.LeaderKey, b.member.ID())
+	mustSucceed(t, err)
+	w.until("the voter to take over", func() error {
+		if leader(w, a) != a.member.ID() {
+			return errNotYet
+		}
+		return nil
+	})
 }
 
 // electEtcd transfers etcd leadership to the given server.

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -150,7 +151,7 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 	}
 	// If the leader key names this server, the key is a leftover from an earlier run or from a lost
 	// lease. The leadership then counts as vacant.
-	if free := l.serverID == "" || l.serverID == p.Identity.ServerID; !free && !claim {
+	if free := l.serverID == "" || l.serverID == p.Identity.ServerID; !free && !claim && !isConfined(ctx, p, l.serverID) {
 		return 0, awaitChange(ctx, p, l)
 	}
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
@@ -166,6 +167,15 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 		return 0, nil
 	}
 	return res.Header.Revision, nil
+}
+
+// isConfined reports whether a server is known to be confined. A leader that loses the vote role also
+// loses its access to etcd. It cannot resign, and its lease keeps the leader key alive.
+func isConfined(ctx context.Context, p *etcd.Session, serverID string) bool {
+	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
+	defer cancel()
+	s, err := p.Store.Servers.Get(ctx, serverID)
+	return err == nil && record.Confined(s)
 }
 
 // awaitChange waits until the leader key changes or the watch times out.
