@@ -50,7 +50,7 @@ test("a form keeps its input when the session ends", async ({ page }) => {
   await expect(page.getByText("Your session has ended")).toBeVisible();
   await submit(page, { Password: password });
   await expect(page.getByText("Your session has ended")).toBeHidden();
-  await expect(page.locator("dialog code")).toHaveText("argon volume create kept --size 16MiB");
+  await expect(page.locator("dialog code")).toHaveText("argon volume create kept --size 16MiB --project default");
   await expectAccessible(page);
   await submit(page);
   await expect(row(page, "kept")).toContainText("16 MiB");

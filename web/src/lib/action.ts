@@ -10,7 +10,7 @@ import { call } from "@/api/client";
 import { isProjectScoped } from "@/api/session";
 import { live, type Named, names } from "@/api/store";
 import { type Amount, pairs, shellQuote } from "@/lib/format";
-import { lines, parseLabels, removedKeys } from "@/lib/parse";
+import { commaList, lines, parseLabels, removedKeys } from "@/lib/parse";
 import { toast } from "@/ui/toast";
 
 /** Form input by field name. A checkbox is "on" or empty, and a list has one item on each line. */
@@ -21,7 +21,7 @@ export type Choice = string | [string, string];
 
 export interface Field {
   label: string;
-  type?: "number" | "password" | "checkbox" | "list" | "document" | "file";
+  type?: "number" | "password" | "checkbox" | "list" | "commas" | "document" | "file";
   /** The initial input. A required select defaults to its first option. */
   value?: string | Amount | boolean | string[];
   /** The CLI flag with the same effect, without dashes. */
@@ -204,6 +204,7 @@ function flagWords(field: Field, value: string, edit = false): string[] {
   if (field.type === "checkbox") return [value ? flag : `${flag}=false`];
   if (field.type === "list") return lines(value).flatMap((item) => [flag, item]);
   if (field.type === "password") return [flag]; // Such flags read standard input.
+  if (field.type === "commas") return [flag, commaList(value).join()];
   return [flag, field.type === "document" ? "FILE" : value];
 }
 
@@ -214,7 +215,8 @@ export function commandLine(action: Action, values: Values): string {
   const flags = Object.entries(action.fields ?? {}).flatMap(([name, field]) =>
     flagWords(field, values[name], action.edit),
   );
-  if (isProjectScoped(action.method) && values.project !== "default") flags.push("--project", values.project);
+  // The CLI may have saved another project, so even the default project is named.
+  if (isProjectScoped(action.method)) flags.push("--project", values.project);
   const end = words.includes("--") ? words.indexOf("--") : words.length;
   return ["argon", ...words.toSpliced(end, 0, ...flags)].map(shellQuote).join(" ");
 }

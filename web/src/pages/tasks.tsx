@@ -47,7 +47,7 @@ function taskActions(task: Live<"task">): Actions {
       cancelable &&
       action(rpc.task.cancelTask, {
         ...on(task, "Cancel task", "task cancel"),
-        title: description,
+        title: `Cancel task: ${description}`,
         danger: "The operation stops, and its unfinished work is lost.",
       }),
   ];

@@ -24,7 +24,7 @@ function start(action: Action) {
       const title = action.title ?? action.label;
       actionCount.value++;
       if (content) immediateResult.value = { title, content };
-      else toast(title);
+      else toast(`Accepted. ${title}`);
     }, toastError);
 }
 

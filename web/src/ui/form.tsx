@@ -54,7 +54,7 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
       actionCount.value++;
       setOutcome({ result });
       if (!result) {
-        toast(action.title ?? action.label);
+        toast(`Accepted. ${action.title ?? action.label}`);
         onClose?.();
       }
     } catch (error) {
@@ -122,7 +122,7 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
           </span>
           {onClose && (
             <button type="button" onClick={onClose}>
-              {busy ? "Close" : "Cancel"}
+              {busy || action.label.startsWith("Cancel") ? "Close" : "Cancel"}
             </button>
           )}
           <button

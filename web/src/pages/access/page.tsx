@@ -38,7 +38,7 @@ function projectFields(view?: ProjectView): Record<string, Field> {
       flag: "allow",
       options: HostAccessSchema.values.slice(1).map((v) => featureName(v.number)),
       value: spec?.hostAccess.map(featureName),
-      hint: "Each feature exposes the servers to the project's editors.",
+      hint: "Each feature weakens the isolation of the servers: machines without KVM, extra container capabilities, shares in containers, direct kernel boot on Xen, and published ports below 1024.",
     },
     networks: {
       label: "Bridged networks",
@@ -144,7 +144,7 @@ function AuditLog() {
         col.text("Action", (e) => e.reason),
         col.text("Object", (e) => [e.project, e.subjectName].filter(Boolean).join("/")),
         col.state((e) => enumName(AuditResult, e.audit?.result), "Result"),
-        col.text("Reason", (e) => e.audit?.errorReason, 120),
+        col.text("Details", (e) => e.audit?.errorReason || /^(.*), requested by /.exec(e.message)?.[1]),
       ]}
     />
   );

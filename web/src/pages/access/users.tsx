@@ -47,7 +47,14 @@ function userActions({ user }: UserView, groups: string[]): Actions {
     other && user?.totpEnabled && disableTotp(name),
     action(
       rpc.access.removeUser,
-      removal({ name }, "user", "The user's roles, sessions, API tokens and client certificates are revoked."),
+      removal(
+        { name },
+        "user",
+        "The user's roles, sessions, API tokens and client certificates are revoked." +
+          (user?.oidc
+            ? " The next OIDC login creates the user again. To keep the user out, disable the user instead."
+            : ""),
+      ),
     ),
   ];
 }

@@ -45,7 +45,7 @@ const forceField: Field = {
   hint: "Unsaved data in the guest is lost.",
 };
 const powerFields = (m: Named) => ({
-  description: "The guest is asked to shut down.",
+  description: "The guest is asked to shut down. If it has not stopped after its stop timeout, it is powered off.",
   fields: { force: forceField },
   request: (v: Values) => ({ name: m.name, force: !!v.force }),
 });
@@ -69,6 +69,7 @@ export function removeMachine(m: Live<"machine">) {
   );
   return action(rpc.machine.removeMachine, {
     ...removal(m, "machine", owned.length ? disks : "The machine's configuration and addresses are lost."),
+    description: "A running machine must be powered off. Disks that were attached after its creation are kept.",
     fields: { force: forceField, keep: { label: "Keep the disks", type: "checkbox", flag: "keep-volumes" } },
     request: (v, { acceptedLosses }) => ({ name: m.name, force: !!v.force, keepVolumes: !!v.keep, acceptedLosses }),
     done: () => leave(pathOf("machines", m), "/machines"),
@@ -140,7 +141,12 @@ const copy = (m: Named) =>
     fields: { name: nameField, linked: { label: "Linked clone", type: "checkbox", flag: "linked" } },
     command: (v) => ["machine", "clone", m.name, v.name || "NAME"],
     request: (v) => ({ name: m.name, copy: v.name, linked: !!v.linked }),
-    done: ({ notes }) => notes.length > 0 && <Bullets items={notes} />,
+    done: ({ notes }, v) => (
+      <>
+        Machine {v.name} was created.
+        <Bullets items={notes} />
+      </>
+    ),
   });
 
 export function powerActions(m: Live<"machine">): Actions {
@@ -157,7 +163,7 @@ export function powerActions(m: Live<"machine">): Actions {
     case DesiredState.SUSPENDED:
       return [action(rpc.machine.resumeMachine, { ...on(m, "Resume", "machine resume"), immediate: true })];
     default:
-      return [startMachine(m)];
+      return [["running", "unhealthy", "stopping"].includes(machineState(m.record)) && stopMachine(m), startMachine(m)];
   }
 }
 

@@ -132,6 +132,7 @@ export function Checkpoints({ machine }: Props) {
       menu={(c) => [
         action(rpc.machine.resumeMachine, {
           ...on(c, "Restore", `machine resume ${name} --from`),
+          description: "The machine must be stopped.",
           danger: `Every change to the memory and disks of ${name} since this checkpoint is lost.`,
           request: () => ({ name, checkpoint: c.name }),
         }),

@@ -29,7 +29,7 @@ const createRule = () =>
       from: { label: "From", flag: "from", ...peers },
       to: { label: "To", flag: "to", ...peers },
       protocol: { label: "Protocol", flag: "protocol", options: ["tcp", "udp", "icmp"], placeholder: "Any" },
-      ports: { label: "Ports", flag: "port", placeholder: "Any" },
+      ports: { label: "Ports", type: "commas", flag: "port", placeholder: "Any" },
       priority: { label: "Priority", type: "number", flag: "priority", placeholder: "After all other rules" },
       out: { label: "Match outbound traffic", type: "checkbox", flag: "out" },
     },

@@ -1,6 +1,6 @@
 import { rpc } from "@/api/rpc";
 import { type Live, live, names } from "@/api/store";
-import { action, creation, type Field, nameField, networkField, on, removal } from "@/lib/action";
+import { action, creation, type Field, nameField, on, removal } from "@/lib/action";
 import { commaList, match } from "@/lib/parse";
 import { Firewall } from "@/pages/networks/firewall";
 import { col } from "@/ui/columns";
@@ -110,6 +110,11 @@ function parseTarget(text: string) {
   return { machineId, ports: commaList(ports).map((port) => ({ port: parseInt(port), udp: port.endsWith("/udp") })) };
 }
 
+const bridgedNetworks = (project: string) => [
+  ...names(live.network.in(project).filter((n) => n.record.spec?.kind.case === "bridged")),
+  ...(live.project.find(project)?.view.networks ?? []),
+];
+
 function FloatingIPs() {
   const to: Field = {
     label: "Target",
@@ -126,8 +131,8 @@ function FloatingIPs() {
     ...creation("floating-ip", "Create floating IP"),
     fields: {
       name: nameField,
-      network: { ...networkField, label: "Bridged network", placeholder: "None" },
-      ip: { label: "IP address", flag: "ip", required: true },
+      network: { label: "Bridged network", flag: "network", required: true, options: bridgedNetworks },
+      ip: { label: "IP address", type: "commas", flag: "ip", required: true },
       to,
     },
     request: (v) => ({ name: v.name, spec: { networkId: v.network, ips: commaList(v.ip), to: parseTarget(v.to) } }),

@@ -38,6 +38,8 @@ export function serverActions(server: Live<"server">): Actions {
         }),
     action(rpc.server.setServerRoles, {
       ...on(server, "Edit roles", "server set"),
+      description:
+        "Workloads and replicas move off a server that loses their role. The cluster survives the loss of a voter only if three servers have the vote role.",
       edit: true,
       fields: {
         roles: { label: "Roles", type: "list", options: ["compute", "store", "vote"], value: roleNames(server) },

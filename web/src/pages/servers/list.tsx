@@ -57,7 +57,7 @@ function Rebalancing() {
     description: "The proposed moves start regardless of the rebalancing mode.",
     command: () => ["balance", "run"],
     request: () => ({}),
-    done: (r) => r.blockedReason,
+    done: (r) => r.blockedReason || (data?.moves.length === 0 && "No move would improve the balance."),
   });
   return (
     <>
@@ -67,8 +67,8 @@ function Rebalancing() {
         <Facts
           of={{
             Mode: data && (data.balance ? enumName(Balance, data.balance) : "replicas and opted-in machines"),
-            "Imbalance score": data?.score.toFixed(1),
-            "Score after the moves": data?.scoreAfter.toFixed(1),
+            "Imbalance (0 is even)": data?.score.toFixed(1),
+            "After the moves": data?.scoreAfter.toFixed(1),
             Started: <Time at={data?.running} />,
           }}
         />

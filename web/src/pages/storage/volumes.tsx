@@ -153,6 +153,7 @@ function snapshotActions(s: SnapshotRow, machine?: string): Actions {
     }),
     action(rpc.snapshot.rollBack, {
       ...on(s, "Roll back", `snapshot rollback ${words}`),
+      description: "The machine or app that uses the volume must be stopped.",
       danger: `Everything written to ${subject} since this snapshot is lost.`,
       request: () => target,
     }),
