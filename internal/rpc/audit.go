@@ -1,16 +1,20 @@
 package rpc
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"path"
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
@@ -23,8 +27,8 @@ import (
 )
 
 // This file writes the audit log. Requests and error messages may contain secrets, so an audit
-// entry includes neither. It records only the name of the object that the request refers to, and
-// the reason code of a failure.
+// entry includes neither. It records only the name of the object that the request refers to, the
+// reason code of a failure, and the settings that decide who has access.
 
 // auditTimeout bounds how long a call waits for its audit entry to be written to the catalog. The
 // wait is limited because some calls must work while the catalog is unavailable.
@@ -120,6 +124,9 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 		e.Project = ops.ProjectFrom(ctx)
 	}
 	describeRequest(e, c.request)
+	if spec := accessSettings(c.request); spec != nil && c.err == nil {
+		e.Message = describeSettings(spec, c.request) + ", " + e.GetMessage()
+	}
 	if reason != "" {
 		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; "+record.FormatEnum(result)
 	}
@@ -147,6 +154,31 @@ func describeRequest(e *argonv1.Event, request any) {
 		}
 		e.Message = authz.Describe(b) + ", " + e.GetMessage()
 	}
+}
+
+// accessSettings returns the spec in a request that creates or changes a user, a group or a project,
+// and nil for other requests. These specs contain no secrets.
+func accessSettings(request any) proto.Message {
+	switch req := request.(type) {
+	case interface{ GetSpec() *argonv1.UserSpec }:
+		return req.GetSpec()
+	case interface{ GetSpec() *argonv1.GroupSpec }:
+		return req.GetSpec()
+	case interface{ GetSpec() *argonv1.ProjectSpec }:
+		return req.GetSpec()
+	}
+	return nil
+}
+
+// describeSettings formats a spec as JSON. It names the updated fields, because JSON omits cleared ones.
+func describeSettings(spec proto.Message, request any) string {
+	var text bytes.Buffer
+	encoded, _ := protojson.Marshal(spec) // The operation has accepted the spec.
+	_ = json.Compact(&text, encoded)
+	if req, ok := request.(interface{ GetUpdateMask() *fieldmaskpb.FieldMask }); ok && len(req.GetUpdateMask().GetPaths()) > 0 {
+		return fmt.Sprintf("set %.200s from %.2000s", strings.Join(req.GetUpdateMask().GetPaths(), ","), &text)
+	}
+	return fmt.Sprintf("set %.2000s", &text)
 }
 
 // audit records a call in the catalog and in the server's log. The log gets the entry even if the

@@ -251,3 +251,24 @@ func TestEditorsCannotCaptureAddresses(t *testing.T) {
 	editor.fails("only a cluster admin", "CreateFloatingIP", floating, "10.128.255.254")
 	editor.ok("CreateFloatingIP", floating, "192.0.2.50")
 }
+
+func TestQuotaReservesScheduledCheckpoints(t *testing.T) {
+	w := newTenants(t)
+	// The quota would suffice if the saved memory had no overhead.
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": %d}}}`, 132<<20)
+	w.root.in("shop").fails("storage quota", "CreateMachine", newMachine, "web", `, "memoryBytes": 134217728, "checkpointInterval": "3600s", "checkpointsKept": 1`)
+}
+
+func TestAppCannotOutgrowTheServers(t *testing.T) {
+	w := newTenants(t)
+	shop := w.root.in("shop")
+	id := shop.ok("CreateApp", newApp, "web", "").get("id")
+	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "web-1", Project: "shop"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: id, App: "web", Number: 1},
+		Spec:       &argonv1.MachineSpec{MemoryBytes: 256 << 20, Container: &argonv1.Container{}},
+		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, Epoch: 1},
+	}))
+	shop.fails("resource_exhausted", "SetApp", newApp, "web", `, "memoryBytes": 1099511627776`)
+	shop.ok("SetApp", newApp, "web", `, "memoryBytes": 536870912`)
+}

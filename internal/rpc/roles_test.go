@@ -147,6 +147,17 @@ func (w *tenants) addRunningMachine(project string) {
 	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web", Project: project}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
 }
 
+func TestAuditNamesPrivilegeChanges(t *testing.T) {
+	w := newTenants(t)
+	w.root.ok("CreateGroup", `{"name": "wheel"}`)
+	w.root.ok("CreateUser", `{"name": "eve", "password": "a long password", "spec": {"groups": ["wheel"]}}`)
+	w.root.ok("SetUser", `{"name": "eve", "updateMask": "disabled"}`)
+	res := w.root.ok("ListEvents", `{"kind": "audit", "name": "eve"}`)
+	if !res.has("wheel") || !res.has("set disabled") || res.has("a long password") {
+		t.Errorf("audit log: %s", res)
+	}
+}
+
 func TestAuditEntries(t *testing.T) {
 	w := newTenants(t)
 	owner, viewer := w.member("owner", authz.Admin, "shop"), w.member("viewer", authz.Viewer, "shop")

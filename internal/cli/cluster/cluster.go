@@ -127,7 +127,10 @@ and client has a certificate from the new one, and the old one is then dropped.
 
 Servers renew automatically. Remote administrators run ` + "`argon client renew`" + `.
 Revoke clients that will not renew with ` + "`argon client rm`" + `.
-` + "`argon cluster show`" + ` shows the progress.`,
+` + "`argon cluster show`" + ` shows the progress.
+
+The rotation does not wait for users of passwords, OIDC or API tokens. They must
+run ` + "`argon login`" + ` again to trust the new CA.`,
 		Example: "  argon cluster rotate-ca\n  argon cluster show",
 		Args:    command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -135,6 +138,7 @@ Revoke clients that will not renew with ` + "`argon client rm`" + `.
 				return err
 			}
 			fmt.Fprintln(sess.Out, "CA rotation started; `argon cluster show` shows the progress")
+			fmt.Fprintln(sess.Out, "users and scripts that ran `argon login` must run it again to trust the new CA")
 			return nil
 		}),
 	}

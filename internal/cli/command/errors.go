@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -64,7 +65,7 @@ func DescribeError(err error) string {
 	text := err.Error()
 	switch {
 	case errors.As(err, &unreachable):
-		text = unreachable.Error()
+		text = cmp.Or(CertificateError(err), unreachable.Error())
 	case errors.Is(err, context.Canceled):
 		text = "interrupted"
 	case errors.As(err, &api):
@@ -90,6 +91,8 @@ func describeAPI(err *connect.Error) string {
 		return "the server returned " + err.Code().String() + " without a reason: see its log"
 	case err.Code() == connect.CodeUnavailable:
 		return "lost the connection to the server (" + err.Message() + "): check that it is running, then try again"
+	case strings.Contains(err.Message(), "INTERNAL_ERROR; received from peer"): // net/http does not export this error type.
+		return "the server aborted the call: check with `argon whoami` that your access has not been revoked"
 	}
 	return "request failed: " + err.Message()
 }
@@ -98,7 +101,7 @@ func describeAPI(err *connect.Error) string {
 // server rejected the certificate. It returns "" for other errors.
 func CertificateError(err error) string {
 	const (
-		other = "the client certificate and the server belong to different clusters: check the address and --certs"
+		other = "the saved credentials and the server belong to different clusters, or the cluster's CA was rotated: check the address and --certs, or run `argon login` again"
 		clock = "a certificate is expired or not yet valid: check the clocks of this host and of the server, then create a new certificate with `argon client create`"
 	)
 	var refused *net.OpError // a TLS alert from the server

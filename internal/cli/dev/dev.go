@@ -101,6 +101,9 @@ func upCommand(sess *session.Session, dir *string) *cobra.Command {
 			return err
 		}
 		fmt.Fprintf(sess.Out, "\nto use them: argon --dir %s status\nto stop them: argon dev down%s\n", c.Servers()[0].Dir, dirFlag(*dir))
+		if o.Netns {
+			fmt.Fprintf(sess.Out, "to reach them with a browser or curl: ip netns exec %s COMMAND\n", c.ClientNamespace())
+		}
 		return printLoginLink(cmd.Context(), sess, c.Servers()[0])
 	}
 	return cmd

@@ -198,6 +198,10 @@ func (c *Cluster) DialContext(ctx context.Context, protocol, address string) (co
 	return conn, err
 }
 
+// ClientNamespace returns the name of the network namespace from which clients reach the servers. It
+// requires Options.Netns.
+func (c *Cluster) ClientNamespace() string { return c.network.outside() }
+
 // AtClients runs f in the network from which clients reach the dev cluster. That is the host's
 // network, unless the servers have network namespaces. In that case it is the namespace that holds
 // the bridge. Sockets that f creates stay in that network.

@@ -3,6 +3,7 @@ package events
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -48,5 +49,11 @@ var auditColumns = []output.Column[*argonv1.Event]{
 	output.Text("action", (*argonv1.Event).GetReason),
 	output.Text("object", func(v *argonv1.Event) string { return record.Qualify(v.GetProject(), v.GetSubjectName()) }),
 	output.Text("result", func(v *argonv1.Event) string { return record.FormatEnum(v.GetAudit().GetResult()) }),
-	output.Text("reason", func(v *argonv1.Event) string { return v.GetAudit().GetErrorReason() }),
+	output.Text("details", auditDetails),
+}
+
+// auditDetails returns the reason of a failure, or else the change that the message describes.
+func auditDetails(e *argonv1.Event) string {
+	message := e.GetMessage()
+	return cmp.Or(e.GetAudit().GetErrorReason(), message[:max(0, strings.LastIndex(message, ", requested by "))])
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -90,6 +91,9 @@ func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f ou
 	res, err := client.Call(ctx, c.Servers.SetServerRoles, req)
 	if err != nil {
 		return err
+	}
+	if res.GetServer().GetServer().GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER && !slices.Contains(req.GetRoles(), argonv1.Role_ROLE_VOTE) {
+		fmt.Fprintf(sess.Err, "server %s will stop voting; the cluster needs three voters to survive the loss of one: check `argon status`\n", req.GetName())
 	}
 	return output.PrintOne(sess.Out, f, res.GetServer(), Columns(sess))
 }

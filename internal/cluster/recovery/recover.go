@@ -369,7 +369,7 @@ func (r *Recovery) Losses() []string {
 	for _, m := range byName(&r.State.Machines) {
 		if at := m.GetAssignment().GetServerId(); at != "" && at != r.id.ServerID {
 			lines = append(lines, fmt.Sprintf("%s %s was on server %s: data that it had not yet written to disk",
-				record.Noun(m), m.GetMeta().GetName(), cmp.Or(r.State.Servers.Get(at).GetMeta().GetName(), at)))
+				record.Noun(m), record.QualifiedName(m), cmp.Or(r.State.Servers.Get(at).GetMeta().GetName(), at)))
 		}
 	}
 	return lines
@@ -391,7 +391,7 @@ func (r *Recovery) volumesWithoutLocalReplica() []string {
 			return one.GetServerId() == r.id.ServerID && record.InSync(one)
 		})
 		if !has && !record.External(v) {
-			names = append(names, v.GetMeta().GetName())
+			names = append(names, record.QualifiedName(v))
 		}
 	}
 	return names

@@ -60,6 +60,9 @@ func Discover(ctx context.Context, settings *argonv1.IdentityProvider, clientSec
 	}
 	client := &http.Client{Timeout: providerTimeout, Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true}}
 	remote, err := oidc.NewProvider(oidc.ClientContext(ctx, client), settings.GetIssuer())
+	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted {
+		return nil, fmt.Errorf("%w: its certificate is signed by an unknown CA: add that CA to the OIDC settings", ErrUnreachable)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %.300s", ErrUnreachable, strings.Join(strings.Fields(err.Error()), " "))
 	}

@@ -42,8 +42,8 @@ const (
 	ReasonTooMany       = argonv1.ErrorReason_ERROR_REASON_TOO_MANY
 	ReasonCatalogFull   = argonv1.ErrorReason_ERROR_REASON_CATALOG_FULL
 	ReasonQuotaExceeded = argonv1.ErrorReason_ERROR_REASON_QUOTA_EXCEEDED
-	ReasonRateLimited = argonv1.ErrorReason_ERROR_REASON_RATE_LIMITED
-	ReasonLoginFailed = argonv1.ErrorReason_ERROR_REASON_LOGIN_FAILED
+	ReasonRateLimited   = argonv1.ErrorReason_ERROR_REASON_RATE_LIMITED
+	ReasonLoginFailed   = argonv1.ErrorReason_ERROR_REASON_LOGIN_FAILED
 	ReasonNoQuorum      = argonv1.ErrorReason_ERROR_REASON_NO_QUORUM
 	ReasonUnavailable   = argonv1.ErrorReason_ERROR_REASON_UNAVAILABLE
 	ReasonTimeout       = argonv1.ErrorReason_ERROR_REASON_TIMEOUT

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"math/bits"
-	"slices"
 	"strconv"
 
 	"github.com/dustin/go-humanize"
@@ -17,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
 // Usage holds the amounts that a quota limits. See argonv1.Quota for what they include.
@@ -75,8 +75,13 @@ func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
 		return
 	}
 	// Reserve space for the scheduled checkpoints that the controller has yet to take.
-	pending := uint64(max(0, int(spec.GetCheckpointsKept())-len(slices.Collect(st.CheckpointsOf(m.GetMeta().GetId())))))
-	u.addStorage(spec.GetMemoryBytes(), pending)
+	pending := uint64(spec.GetCheckpointsKept())
+	for c := range st.CheckpointsOf(m.GetMeta().GetId()) {
+		if pending > 0 && c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED {
+			pending--
+		}
+	}
+	u.addStorage(machines.MemoryVolumeBytes(m), pending)
 	for _, id := range spec.GetVolumeIds() {
 		u.addStorage(st.Volumes.Get(id).GetSizeBytes(), pending)
 	}

@@ -118,7 +118,7 @@ func redundancyWarnings(servers []*argonv1.Server) (w []Warning) {
 	case len(servers) < 3 && len(voters) > 0:
 		w = Keyed("too-few-voters", record.Hintf("the loss of server %s stops the cluster until it returns: add a third server or witness", strings.Join(voters, " or ")))
 	case len(voters) < 3:
-		w = Keyed("too-few-voters", record.Hintf("only %d of %d servers are voters so far: until there are three, the loss of %s stops the cluster", len(voters), len(servers), strings.Join(voters, " or ")))
+		w = Keyed("too-few-voters", record.Hintf("only %d of %d servers are voters, so the loss of %s stops the cluster: three running servers need the vote role", len(voters), len(servers), strings.Join(voters, " or ")))
 	}
 	if hosts == 1 {
 		w = append(w, Warning{Key: "no-failover", Hint: record.Hint("only one server can run machines: they cannot fail over if it is lost")})

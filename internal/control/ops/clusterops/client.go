@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/control/ops/accessops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 )
 
 // This file manages the client certificates of remote administrators.

@@ -252,7 +252,7 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 			return nil
 		}
 		if !req.GetFlatten() {
-			return ops.Errorf(ops.ReasonInUse, "%s based on %s: remove them first, or make them independent of the image with --flatten", lineage.DescribeClones(based), ops.Resource{Kind: "image", Name: name})
+			return ops.Errorf(ops.ReasonInUse, "%s based on %s: remove each such volume first, or make it independent of the image with --flatten", lineage.DescribeClones(based), ops.Resource{Kind: "image", Name: name})
 		}
 		i = proto.CloneOf(i)
 		i.Removing = true

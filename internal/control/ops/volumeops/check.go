@@ -98,7 +98,10 @@ func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 // machine that is running, starting or suspended.
 func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
 	if m := MachineUsing(st, v); m != nil && (record.Active(m) || record.ToSuspend(m)) {
-		return ops.Errorf(ops.ReasonRunning, "%s: %s uses volume %s and is running, starting or suspended: stop it first", what, ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, v.GetMeta().GetName())
+		if record.IsFileServer(m.GetSpec()) {
+			return ops.Errorf(ops.ReasonRunning, "%s: %s is serving volume %s: to restore files, create another share from a snapshot", what, DescribeOwner(m), v.GetMeta().GetName())
+		}
+		return ops.Errorf(ops.ReasonRunning, "%s: %s uses volume %s and is running, starting or suspended: stop it first", what, DescribeOwner(m), v.GetMeta().GetName())
 	}
 	if ops.IsConnected(st, v) {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s: end that use first", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, ops.ServerName(st, v.GetAttachment().GetServerId()))

@@ -424,6 +424,9 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 			return err
 		}
 		for _, v := range volumes {
+			if has := func(v *argonv1.Volume) bool { return snapshotOf(v, req.GetName()) != nil }; !has(v) && slices.ContainsFunc(volumes, has) {
+				return ops.Errorf(ops.ReasonNotFound, "volume %s has no snapshot %q: detach it from machine %s, or roll back the other volumes one by one", v.GetMeta().GetName(), req.GetName(), req.GetMachine())
+			}
 			if err := planRollback(ctx, s.Parts, st, txn, v, req.GetName()); err != nil {
 				return err
 			}

@@ -45,6 +45,12 @@ func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
 	return &argonv1.Storage{ServerLabels: labels}
 }
 
+// MemoryVolumeBytes returns the size of the largest possible memory image of a machine, in whole MiB.
+func MemoryVolumeBytes(m *argonv1.Machine) uint64 {
+	memory := m.GetSpec().GetMemoryBytes()
+	return (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
+}
+
 // MemoryVolume returns the record of the volume that holds a checkpoint's memory. The volume is
 // thin, sized for the largest possible memory image, and has as many replicas as the machine's
 // disks, or is in their Ceph store. It returns an error if no server has capacity for it.
@@ -53,8 +59,7 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		replicas = max(replicas, st.Volumes.Get(id).GetDesiredReplicas())
 	}
-	memory := m.GetSpec().GetMemoryBytes()
-	size := (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
+	size := MemoryVolumeBytes(m)
 	v := &argonv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Project: m.GetMeta().GetProject(), Name: "memory-" + strings.ToLower(checkpointID)},
 		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
