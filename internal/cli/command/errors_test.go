@@ -18,7 +18,7 @@ func TestCertificateErrors(t *testing.T) {
 	for want, err := range map[string]error{
 		"belong to different clusters": x509.UnknownAuthorityError{},
 		"clocks":                       x509.CertificateInvalidError{Reason: x509.Expired},
-		"clusters: check the add":      &net.OpError{Op: "remote error", Err: tls.AlertError(48)},
+		"check the address":            &net.OpError{Op: "remote error", Err: tls.AlertError(48)},
 		"the clocks of":                &net.OpError{Op: "remote error", Err: tls.AlertError(45)},
 	} {
 		got := DescribeError(connect.NewError(connect.CodeUnavailable, fmt.Errorf("reading: %w", err)))

@@ -3,6 +3,7 @@ package cephfs
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -77,7 +78,9 @@ func checkKeys(t *testing.T, cluster *cephtest.Cluster, v Subvolume) {
 				t.Errorf("%s writing to namespace %s: got %v, want allowed = %t", client.User, namespace, err, allowed)
 			}
 		}
-		if _, err := client.Run(t.Context(), "ceph-fuse", "-f", "-r", "/volumes", t.TempDir()); err == nil || !strings.Contains(err.Error(), "not permitted") {
+		// ceph-fuse reports the refusal twice, in no fixed order, and the error has only one of the lines.
+		refusal := regexp.MustCompile("not permitted|non-allowable root")
+		if _, err := client.Run(t.Context(), "ceph-fuse", "-f", "-r", "/volumes", t.TempDir()); err == nil || !refusal.MatchString(err.Error()) {
 			t.Errorf("%s mounting another directory: got %v, want a refusal", client.User, err)
 		}
 	}
