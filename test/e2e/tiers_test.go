@@ -54,6 +54,7 @@ var longTier = []string{
 	"TestRedundantNetworks",
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
+	"TestBadDisks", "TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestMigrationFaults", "TestSingleServerShutdown",
 	// These tests wait for several sampling or notification intervals.
 	"TestUsageHistory", "TestNotifications",
 	// This test starts its own cluster with a confined server.
