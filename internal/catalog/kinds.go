@@ -29,6 +29,7 @@ const (
 	KindCredential   = "credential"
 	KindTask         = "task"
 	KindNotifier     = "notifier"
+	KindDevicePool   = "device-pool"
 	KindClient       = "client"
 	KindLease        = "lease"
 	KindVolumeStatus = "volume-status"
@@ -139,6 +140,11 @@ var (
 		in(func(st *State) *Records[*argonv1.Notifier] { return &st.Notifiers }, nameLinks).
 		asLeaf().
 		private(privacy[*argonv1.Notifier]{redact: redactNotifier})
+	devicePools = named(KindDevicePool,
+		func() *argonv1.DevicePool { return &argonv1.DevicePool{} },
+		func(r *argonv1.DevicePool) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.DevicePool] { return &st.DevicePools }, nameLinks).
+		asLeaf()
 	// clients holds client certificates. Two certificates of the same client share a name.
 	clients = descriptor[*argonv1.ClientCertificate]{
 		kind:          KindClient,
@@ -203,7 +209,7 @@ var (
 // kinds lists every descriptor.
 var kinds = []kind{
 	servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, stores,
-	projects, users, groups, credentials, tasks, notifiers, clients, tokens, leases, volumeStatus, usage,
+	projects, users, groups, credentials, tasks, notifiers, devicePools, clients, tokens, leases, volumeStatus, usage,
 }
 
 // NamedKinds returns the kinds whose records have a Meta. Users address these records by name.

@@ -32,6 +32,7 @@ func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
 func toMAC(mac string) string                    { return "mac/" + mac }
 func toAddress(networkID, address string) string { return "address/" + networkID + "/" + address }
+func toStartOrder(project string) string         { return "start-order/" + project }
 func toZone(zone string) string                  { return "zone/" + zone }
 func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
@@ -159,6 +160,9 @@ func machineLinks(m *argonv1.Machine) []string {
 	if m.GetSpec().GetPriority() == argonv1.Priority_PRIORITY_LOW {
 		links = append(links, lowPriority)
 	}
+	if m.GetSpec().GetStartOrder() != 0 {
+		links = append(links, toStartOrder(m.GetMeta().GetProject()))
+	}
 	if word := record.AntiAffinityGroup(m); word != "" {
 		links = append(links, toAffinityGroup("anti-affinity/"+word))
 	}
@@ -246,6 +250,11 @@ func checkpointLinks(c *argonv1.Checkpoint) []string {
 // MachinesOn yields the machines that are assigned or migrating to a server.
 func (st *State) MachinesOn(serverID string) iter.Seq[*argonv1.Machine] {
 	return st.Machines.Linked(toServer(serverID))
+}
+
+// MachinesWithStartOrder yields the machines of a project that have a start order.
+func (st *State) MachinesWithStartOrder(project string) iter.Seq[*argonv1.Machine] {
+	return st.Machines.Linked(toStartOrder(project))
 }
 
 // MachinesOf yields the machines that use a volume as a disk.

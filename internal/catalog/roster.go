@@ -20,6 +20,7 @@ func briefServer(s *argonv1.Server) *argonv1.Server {
 	}
 	b := proto.CloneOf(s)
 	b.Used, b.BusyPercent, b.Containment, b.Confinement, b.AccelerationDetail = nil, 0, "", "", ""
+	b.Inventory = nil
 	if b.Meta != nil {
 		b.Meta.Revision = 0
 	}

@@ -109,6 +109,9 @@ func (c serverScope) machine(m *argonv1.Machine) {
 	c.links[toMachine(id)] = struct{}{}
 	a := m.GetAssignment()
 	c.addLeases(a.GetServerId(), a.GetMigration().GetToServerId(), a.GetMove().GetFromServerId(), a.GetLastServerId())
+	if m.GetInstanceOf() == nil {
+		c.startOrder(m.GetMeta().GetProject())
+	}
 	for _, n := range m.GetSpec().GetNetworks() {
 		c.network(n.GetNetworkId())
 	}
@@ -148,6 +151,18 @@ func (c serverScope) machine(m *argonv1.Machine) {
 	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
 		c.add(KindCheckpoint, id)
 		c.checkpoint(c.st.Checkpoints.Get(id))
+	}
+}
+
+// startOrder adds the machines for which a project's other machines may have to wait when they start.
+func (c serverScope) startOrder(project string) {
+	if _, added := c.links[toStartOrder(project)]; added {
+		return
+	}
+	c.links[toStartOrder(project)] = struct{}{}
+	for m := range c.st.MachinesWithStartOrder(project) {
+		c.add(KindMachine, m.GetMeta().GetId())
+		c.addLeases(m.GetAssignment().GetServerId())
 	}
 }
 

@@ -38,6 +38,7 @@ type State struct {
 	Credentials  Records[*argonv1.Credential]
 	Tasks        Records[*argonv1.Task]
 	Notifiers    Records[*argonv1.Notifier]
+	DevicePools  Records[*argonv1.DevicePool]
 	// Clients holds the certificates of remote administrators, by serial number.
 	Clients Records[*argonv1.ClientCertificate]
 	// Full is true while the catalog rejects writes that would grow it.

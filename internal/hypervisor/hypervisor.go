@@ -48,6 +48,12 @@ type Spec struct {
 	// saved memory, so that the guest can detect that it was cloned. Empty omits the device.
 	Generation string
 	Limits     Limits
+	// CPUSet lists the host CPUs that the guest is pinned to, in ascending order. Empty allows all.
+	CPUSet []int
+	// HugePageBytes is the size of the huge pages that back the memory, or 0 for normal pages.
+	HugePageBytes int64
+	// HostDevices are passed through to the guest.
+	HostDevices []HostDevice
 	// Disks lists the disks, starting with the boot disk.
 	Disks []Disk
 	// Seed is the path of a small read-only disk image for cloud-init, or empty for none.
@@ -67,6 +73,17 @@ type Spec struct {
 	// Container describes the container to run. It is nil for a virtual machine.
 	Container *Container
 }
+
+// HostDevice is a PCI or USB device that the host has made accessible to the guest's user.
+type HostDevice struct {
+	// PCIFunctions lists the addresses of a PCI device's functions, which are bound to vfio-pci.
+	PCIFunctions []string
+	// USBNode is the path of a USB device in /dev/bus/usb.
+	USBNode string
+}
+
+// MaxHostDevices is the number of host devices that a guest can have.
+const MaxHostDevices = 8
 
 // Kernel specifies a direct kernel boot. The paths name local files, whose contents are untrusted.
 type Kernel struct {

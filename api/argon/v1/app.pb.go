@@ -25,6 +25,118 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// UpdateOrder is the order in which a rolling update starts and stops instances.
+type UpdateOrder int32
+
+const (
+	// Start first if the app is stateless, and if the cluster and the project's quota have capacity for
+	// one more instance. Otherwise stop first.
+	UpdateOrder_UPDATE_ORDER_UNSPECIFIED UpdateOrder = 0
+	// Run one additional instance during the update, and wait for capacity if necessary. This is invalid
+	// for singletons, jobs, apps that run on every server, and apps with volumes or fixed addresses.
+	UpdateOrder_UPDATE_ORDER_START_FIRST UpdateOrder = 1
+	// Stop each instance before its replacement starts.
+	UpdateOrder_UPDATE_ORDER_STOP_FIRST UpdateOrder = 2
+)
+
+// Enum value maps for UpdateOrder.
+var (
+	UpdateOrder_name = map[int32]string{
+		0: "UPDATE_ORDER_UNSPECIFIED",
+		1: "UPDATE_ORDER_START_FIRST",
+		2: "UPDATE_ORDER_STOP_FIRST",
+	}
+	UpdateOrder_value = map[string]int32{
+		"UPDATE_ORDER_UNSPECIFIED": 0,
+		"UPDATE_ORDER_START_FIRST": 1,
+		"UPDATE_ORDER_STOP_FIRST":  2,
+	}
+)
+
+func (x UpdateOrder) Enum() *UpdateOrder {
+	p := new(UpdateOrder)
+	*p = x
+	return p
+}
+
+func (x UpdateOrder) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (UpdateOrder) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_app_proto_enumTypes[0].Descriptor()
+}
+
+func (UpdateOrder) Type() protoreflect.EnumType {
+	return &file_argon_v1_app_proto_enumTypes[0]
+}
+
+func (x UpdateOrder) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use UpdateOrder.Descriptor instead.
+func (UpdateOrder) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{0}
+}
+
+// DependencyCondition is the state in which a dependency is ready.
+type DependencyCondition int32
+
+const (
+	// Treated as STARTED.
+	DependencyCondition_DEPENDENCY_CONDITION_UNSPECIFIED DependencyCondition = 0
+	// At least one instance is running, or a task of the job has run.
+	DependencyCondition_DEPENDENCY_CONDITION_STARTED DependencyCondition = 1
+	// At least one instance is healthy.
+	DependencyCondition_DEPENDENCY_CONDITION_HEALTHY DependencyCondition = 2
+	// The dependency is a job, and all tasks of its latest run have succeeded.
+	DependencyCondition_DEPENDENCY_CONDITION_COMPLETED DependencyCondition = 3
+)
+
+// Enum value maps for DependencyCondition.
+var (
+	DependencyCondition_name = map[int32]string{
+		0: "DEPENDENCY_CONDITION_UNSPECIFIED",
+		1: "DEPENDENCY_CONDITION_STARTED",
+		2: "DEPENDENCY_CONDITION_HEALTHY",
+		3: "DEPENDENCY_CONDITION_COMPLETED",
+	}
+	DependencyCondition_value = map[string]int32{
+		"DEPENDENCY_CONDITION_UNSPECIFIED": 0,
+		"DEPENDENCY_CONDITION_STARTED":     1,
+		"DEPENDENCY_CONDITION_HEALTHY":     2,
+		"DEPENDENCY_CONDITION_COMPLETED":   3,
+	}
+)
+
+func (x DependencyCondition) Enum() *DependencyCondition {
+	p := new(DependencyCondition)
+	*p = x
+	return p
+}
+
+func (x DependencyCondition) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DependencyCondition) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_app_proto_enumTypes[1].Descriptor()
+}
+
+func (DependencyCondition) Type() protoreflect.EnumType {
+	return &file_argon_v1_app_proto_enumTypes[1]
+}
+
+func (x DependencyCondition) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DependencyCondition.Descriptor instead.
+func (DependencyCondition) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{1}
+}
+
 // OnUpdateFailure is the action taken when an app update fails.
 type OnUpdateFailure int32
 
@@ -62,11 +174,11 @@ func (x OnUpdateFailure) String() string {
 }
 
 func (OnUpdateFailure) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_app_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_app_proto_enumTypes[2].Descriptor()
 }
 
 func (OnUpdateFailure) Type() protoreflect.EnumType {
-	return &file_argon_v1_app_proto_enumTypes[0]
+	return &file_argon_v1_app_proto_enumTypes[2]
 }
 
 func (x OnUpdateFailure) Number() protoreflect.EnumNumber {
@@ -75,7 +187,7 @@ func (x OnUpdateFailure) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnUpdateFailure.Descriptor instead.
 func (OnUpdateFailure) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{2}
 }
 
 // App is a containerized application whose instances the cluster keeps running. Each instance has
@@ -108,7 +220,10 @@ type App struct {
 	// The update resumes when that instance becomes healthy.
 	UpdatePaused bool `protobuf:"varint,12,opt,name=update_paused,json=updatePaused,proto3" json:"update_paused,omitempty"`
 	// Set only for a share in a Ceph store.
-	Subvolume     *Subvolume `protobuf:"bytes,20,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
+	Subvolume *Subvolume `protobuf:"bytes,20,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
+	// The dependency that delays the app's start, such as "app db to become healthy". Empty if the app
+	// is not waiting. See AppSpec.depends_on.
+	WaitingFor    string `protobuf:"bytes,21,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -232,6 +347,13 @@ func (x *App) GetSubvolume() *Subvolume {
 		return x.Subvolume
 	}
 	return nil
+}
+
+func (x *App) GetWaitingFor() string {
+	if x != nil {
+		return x.WaitingFor
+	}
+	return ""
 }
 
 // Subvolume is the CephFS subvolume that holds a share's files. The cluster's leader makes Ceph match it.
@@ -442,8 +564,14 @@ type AppSpec struct {
 	UpdateDeadline *durationpb.Duration `protobuf:"bytes,20,opt,name=update_deadline,json=updateDeadline,proto3" json:"update_deadline,omitempty"`
 	// What happens when a new instance exits or misses update_deadline.
 	OnUpdateFailure OnUpdateFailure `protobuf:"varint,21,opt,name=on_update_failure,json=onUpdateFailure,proto3,enum=argon.v1.OnUpdateFailure" json:"on_update_failure,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Whether an update starts a new instance before it stops an old one.
+	UpdateOrder UpdateOrder `protobuf:"varint,31,opt,name=update_order,json=updateOrder,proto3,enum=argon.v1.UpdateOrder" json:"update_order,omitempty"`
+	// The apps in the same project that must be ready before this app starts, at most 64. They need not
+	// exist yet. Dependencies delay the first start, a start after a stop, and each run of a job. They
+	// never delay a failover, an update or scaling. Changing the list replaces no instance.
+	DependsOn     []*AppDependency `protobuf:"bytes,32,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AppSpec) Reset() {
@@ -560,6 +688,83 @@ func (x *AppSpec) GetOnUpdateFailure() OnUpdateFailure {
 	return OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
 }
 
+func (x *AppSpec) GetUpdateOrder() UpdateOrder {
+	if x != nil {
+		return x.UpdateOrder
+	}
+	return UpdateOrder_UPDATE_ORDER_UNSPECIFIED
+}
+
+func (x *AppSpec) GetDependsOn() []*AppDependency {
+	if x != nil {
+		return x.DependsOn
+	}
+	return nil
+}
+
+// AppDependency delays the start of an app until another app is ready.
+type AppDependency struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The other app's name.
+	App       string              `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	Condition DependencyCondition `protobuf:"varint,2,opt,name=condition,proto3,enum=argon.v1.DependencyCondition" json:"condition,omitempty"`
+	// Do not wait if the other app does not exist, is stopped or has failed.
+	Optional      bool `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AppDependency) Reset() {
+	*x = AppDependency{}
+	mi := &file_argon_v1_app_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AppDependency) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AppDependency) ProtoMessage() {}
+
+func (x *AppDependency) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_app_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AppDependency.ProtoReflect.Descriptor instead.
+func (*AppDependency) Descriptor() ([]byte, []int) {
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *AppDependency) GetApp() string {
+	if x != nil {
+		return x.App
+	}
+	return ""
+}
+
+func (x *AppDependency) GetCondition() DependencyCondition {
+	if x != nil {
+		return x.Condition
+	}
+	return DependencyCondition_DEPENDENCY_CONDITION_UNSPECIFIED
+}
+
+func (x *AppDependency) GetOptional() bool {
+	if x != nil {
+		return x.Optional
+	}
+	return false
+}
+
 // Job is work that runs to completion. Each task is an instance, and is given its own number and
 // the task count.
 type Job struct {
@@ -585,7 +790,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -597,7 +802,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -610,7 +815,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Job) GetTasks() uint32 {
@@ -679,14 +884,18 @@ type AppVolume struct {
 	// The file system created on first use: ext4 (the default) or xfs.
 	FileSystem string `protobuf:"bytes,7,opt,name=file_system,json=fileSystem,proto3" json:"file_system,omitempty"`
 	// Placement constraints for a newly created volume. If unset, there are none.
-	Storage       *Storage `protobuf:"bytes,8,opt,name=storage,proto3" json:"storage,omitempty"`
+	Storage *Storage `protobuf:"bytes,8,opt,name=storage,proto3" json:"storage,omitempty"`
+	// Do not seed a new volume with the files that the image has at the mount path.
+	NoCopy bool `protobuf:"varint,9,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
+	// The directory of the volume to mount instead of its root. It is created if it is missing.
+	SubPath       string `protobuf:"bytes,10,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AppVolume) Reset() {
 	*x = AppVolume{}
-	mi := &file_argon_v1_app_proto_msgTypes[5]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +907,7 @@ func (x *AppVolume) String() string {
 func (*AppVolume) ProtoMessage() {}
 
 func (x *AppVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[5]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +920,7 @@ func (x *AppVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppVolume.ProtoReflect.Descriptor instead.
 func (*AppVolume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AppVolume) GetName() string {
@@ -770,6 +979,20 @@ func (x *AppVolume) GetStorage() *Storage {
 	return nil
 }
 
+func (x *AppVolume) GetNoCopy() bool {
+	if x != nil {
+		return x.NoCopy
+	}
+	return false
+}
+
+func (x *AppVolume) GetSubPath() string {
+	if x != nil {
+		return x.SubPath
+	}
+	return ""
+}
+
 // AppRevision is a previous configuration of an app.
 type AppRevision struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -784,7 +1007,7 @@ type AppRevision struct {
 
 func (x *AppRevision) Reset() {
 	*x = AppRevision{}
-	mi := &file_argon_v1_app_proto_msgTypes[6]
+	mi := &file_argon_v1_app_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -796,7 +1019,7 @@ func (x *AppRevision) String() string {
 func (*AppRevision) ProtoMessage() {}
 
 func (x *AppRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[6]
+	mi := &file_argon_v1_app_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -809,7 +1032,7 @@ func (x *AppRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppRevision.ProtoReflect.Descriptor instead.
 func (*AppRevision) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AppRevision) GetRevision() uint32 {
@@ -844,7 +1067,7 @@ var File_argon_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xff\x03\n" +
+	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa0\x04\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
@@ -860,7 +1083,9 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\brunEnded\x12\x18\n" +
 	"\arestart\x18\v \x01(\rR\arestart\x12#\n" +
 	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\x121\n" +
-	"\tsubvolume\x18\x14 \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\"\xb7\x02\n" +
+	"\tsubvolume\x18\x14 \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\x12\x1f\n" +
+	"\vwaiting_for\x18\x15 \x01(\tR\n" +
+	"waitingFor\"\xb7\x02\n" +
 	"\tSubvolume\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x1d\n" +
 	"\n" +
@@ -876,7 +1101,7 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x11SubvolumeSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05taken\x18\x02 \x01(\bR\x05taken\x12\x1a\n" +
-	"\bremoving\x18\x03 \x01(\bR\bremoving\"\xe0\x04\n" +
+	"\bremoving\x18\x03 \x01(\bR\bremoving\"\xd2\x05\n" +
 	"\aAppSpec\x12\x1c\n" +
 	"\tinstances\x18\x01 \x01(\rR\tinstances\x12\x1e\n" +
 	"\n" +
@@ -891,10 +1116,17 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\rmin_available\x18\t \x01(\rR\fminAvailable\x12'\n" +
 	"\x0fallow_messaging\x18\x1e \x03(\tR\x0eallowMessaging\x12B\n" +
 	"\x0fupdate_deadline\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\x0eupdateDeadline\x12E\n" +
-	"\x11on_update_failure\x18\x15 \x01(\x0e2\x19.argon.v1.OnUpdateFailureR\x0fonUpdateFailure\x1a?\n" +
+	"\x11on_update_failure\x18\x15 \x01(\x0e2\x19.argon.v1.OnUpdateFailureR\x0fonUpdateFailure\x128\n" +
+	"\fupdate_order\x18\x1f \x01(\x0e2\x15.argon.v1.UpdateOrderR\vupdateOrder\x126\n" +
+	"\n" +
+	"depends_on\x18  \x03(\v2\x17.argon.v1.AppDependencyR\tdependsOn\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xde\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
+	"\rAppDependency\x12\x10\n" +
+	"\x03app\x18\x01 \x01(\tR\x03app\x12;\n" +
+	"\tcondition\x18\x02 \x01(\x0e2\x1d.argon.v1.DependencyConditionR\tcondition\x12\x1a\n" +
+	"\boptional\x18\x03 \x01(\bR\boptional\"\xde\x01\n" +
 	"\x03Job\x12\x14\n" +
 	"\x05tasks\x18\x01 \x01(\rR\x05tasks\x12\x1a\n" +
 	"\bparallel\x18\x02 \x01(\rR\bparallel\x12\x18\n" +
@@ -903,7 +1135,7 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"time_limit\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\ttimeLimit\x12\x1a\n" +
 	"\bschedule\x18\x05 \x01(\tR\bschedule\x12\x1b\n" +
 	"\ttime_zone\x18\x06 \x01(\tR\btimeZone\x12\x18\n" +
-	"\areplace\x18\a \x01(\bR\areplace\"\xef\x01\n" +
+	"\areplace\x18\a \x01(\bR\areplace\"\xa3\x02\n" +
 	"\tAppVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
@@ -914,12 +1146,24 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x05local\x18\x06 \x01(\bR\x05local\x12\x1f\n" +
 	"\vfile_system\x18\a \x01(\tR\n" +
 	"fileSystem\x12+\n" +
-	"\astorage\x18\b \x01(\v2\x11.argon.v1.StorageR\astorage\"\x9c\x01\n" +
+	"\astorage\x18\b \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x17\n" +
+	"\ano_copy\x18\t \x01(\bR\x06noCopy\x12\x19\n" +
+	"\bsub_path\x18\n" +
+	" \x01(\tR\asubPath\"\x9c\x01\n" +
 	"\vAppRevision\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\afailure\x18\x04 \x01(\tR\afailure*q\n" +
+	"\afailure\x18\x04 \x01(\tR\afailure*f\n" +
+	"\vUpdateOrder\x12\x1c\n" +
+	"\x18UPDATE_ORDER_UNSPECIFIED\x10\x00\x12\x1c\n" +
+	"\x18UPDATE_ORDER_START_FIRST\x10\x01\x12\x1b\n" +
+	"\x17UPDATE_ORDER_STOP_FIRST\x10\x02*\xa3\x01\n" +
+	"\x13DependencyCondition\x12$\n" +
+	" DEPENDENCY_CONDITION_UNSPECIFIED\x10\x00\x12 \n" +
+	"\x1cDEPENDENCY_CONDITION_STARTED\x10\x01\x12 \n" +
+	"\x1cDEPENDENCY_CONDITION_HEALTHY\x10\x02\x12\"\n" +
+	"\x1eDEPENDENCY_CONDITION_COMPLETED\x10\x03*q\n" +
 	"\x0fOnUpdateFailure\x12!\n" +
 	"\x1dON_UPDATE_FAILURE_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aON_UPDATE_FAILURE_ROLLBACK\x10\x01\x12\x1b\n" +
@@ -937,49 +1181,55 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_proto_rawDescData
 }
 
-var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_argon_v1_app_proto_goTypes = []any{
-	(OnUpdateFailure)(0),          // 0: argon.v1.OnUpdateFailure
-	(*App)(nil),                   // 1: argon.v1.App
-	(*Subvolume)(nil),             // 2: argon.v1.Subvolume
-	(*SubvolumeSnapshot)(nil),     // 3: argon.v1.SubvolumeSnapshot
-	(*AppSpec)(nil),               // 4: argon.v1.AppSpec
-	(*Job)(nil),                   // 5: argon.v1.Job
-	(*AppVolume)(nil),             // 6: argon.v1.AppVolume
-	(*AppRevision)(nil),           // 7: argon.v1.AppRevision
-	nil,                           // 8: argon.v1.AppSpec.ServerLabelsEntry
-	(*Meta)(nil),                  // 9: argon.v1.Meta
-	(DesiredState)(0),             // 10: argon.v1.DesiredState
-	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
-	(*MachineSpec)(nil),           // 12: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
-	(*Storage)(nil),               // 14: argon.v1.Storage
+	(UpdateOrder)(0),              // 0: argon.v1.UpdateOrder
+	(DependencyCondition)(0),      // 1: argon.v1.DependencyCondition
+	(OnUpdateFailure)(0),          // 2: argon.v1.OnUpdateFailure
+	(*App)(nil),                   // 3: argon.v1.App
+	(*Subvolume)(nil),             // 4: argon.v1.Subvolume
+	(*SubvolumeSnapshot)(nil),     // 5: argon.v1.SubvolumeSnapshot
+	(*AppSpec)(nil),               // 6: argon.v1.AppSpec
+	(*AppDependency)(nil),         // 7: argon.v1.AppDependency
+	(*Job)(nil),                   // 8: argon.v1.Job
+	(*AppVolume)(nil),             // 9: argon.v1.AppVolume
+	(*AppRevision)(nil),           // 10: argon.v1.AppRevision
+	nil,                           // 11: argon.v1.AppSpec.ServerLabelsEntry
+	(*Meta)(nil),                  // 12: argon.v1.Meta
+	(DesiredState)(0),             // 13: argon.v1.DesiredState
+	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*MachineSpec)(nil),           // 15: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
+	(*Storage)(nil),               // 17: argon.v1.Storage
 }
 var file_argon_v1_app_proto_depIdxs = []int32{
-	9,  // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
-	4,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec
-	10, // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
-	7,  // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
-	11, // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
-	11, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
-	2,  // 6: argon.v1.App.subvolume:type_name -> argon.v1.Subvolume
-	3,  // 7: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
-	12, // 8: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
-	6,  // 9: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
-	8,  // 10: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
-	5,  // 11: argon.v1.AppSpec.job:type_name -> argon.v1.Job
-	13, // 12: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
-	0,  // 13: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
-	13, // 14: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	14, // 15: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
-	4,  // 16: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
-	11, // 17: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	12, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
+	6,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec
+	13, // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
+	10, // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
+	14, // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
+	14, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
+	4,  // 6: argon.v1.App.subvolume:type_name -> argon.v1.Subvolume
+	5,  // 7: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
+	15, // 8: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
+	9,  // 9: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
+	11, // 10: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
+	8,  // 11: argon.v1.AppSpec.job:type_name -> argon.v1.Job
+	16, // 12: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
+	2,  // 13: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
+	0,  // 14: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
+	7,  // 15: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
+	1,  // 16: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
+	16, // 17: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
+	17, // 18: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
+	6,  // 19: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
+	14, // 20: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_proto_init() }
@@ -995,8 +1245,8 @@ func file_argon_v1_app_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_app_proto_rawDesc), len(file_argon_v1_app_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   8,
+			NumEnums:      3,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -145,9 +145,11 @@ type AppView struct {
 	Done   uint32 `protobuf:"varint,6,opt,name=done,proto3" json:"done,omitempty"`
 	Failed uint32 `protobuf:"varint,7,opt,name=failed,proto3" json:"failed,omitempty"`
 	// The next scheduled run of a cron job.
-	NextRun       *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=next_run,json=nextRun,proto3" json:"next_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NextRun *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=next_run,json=nextRun,proto3" json:"next_run,omitempty"`
+	// The instances run the HEALTHCHECK command of their image.
+	UsesImageHealthCheck bool `protobuf:"varint,9,opt,name=uses_image_health_check,json=usesImageHealthCheck,proto3" json:"uses_image_health_check,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *AppView) Reset() {
@@ -236,6 +238,13 @@ func (x *AppView) GetNextRun() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *AppView) GetUsesImageHealthCheck() bool {
+	if x != nil {
+		return x.UsesImageHealthCheck
+	}
+	return false
+}
+
 type CreateAppRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -307,8 +316,10 @@ func (x *CreateAppRequest) GetDeletionProtection() bool {
 }
 
 type CreateAppResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	App   *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	// Differences from Docker that affect the app, such as a VOLUME of the image without a volume.
+	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -346,6 +357,13 @@ func (*CreateAppResponse) Descriptor() ([]byte, []int) {
 func (x *CreateAppResponse) GetApp() *AppView {
 	if x != nil {
 		return x.App
+	}
+	return nil
+}
+
+func (x *CreateAppResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -733,8 +751,10 @@ func (x *SetAppRequest) GetDeletionProtection() bool {
 }
 
 type SetAppResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	App   *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	// Differences from Docker that affect the app, such as a VOLUME of the image without a volume.
+	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -772,6 +792,13 @@ func (*SetAppResponse) Descriptor() ([]byte, []int) {
 func (x *SetAppResponse) GetApp() *AppView {
 	if x != nil {
 		return x.App
+	}
+	return nil
+}
+
+func (x *SetAppResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -1770,9 +1797,15 @@ type ExecInAppRequest_Start struct {
 	// process.
 	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
 	// Allocate a terminal of the given size.
-	Terminal      bool   `protobuf:"varint,4,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	Rows          uint32 `protobuf:"varint,5,opt,name=rows,proto3" json:"rows,omitempty"`
-	Columns       uint32 `protobuf:"varint,6,opt,name=columns,proto3" json:"columns,omitempty"`
+	Terminal bool   `protobuf:"varint,4,opt,name=terminal,proto3" json:"terminal,omitempty"`
+	Rows     uint32 `protobuf:"varint,5,opt,name=rows,proto3" json:"rows,omitempty"`
+	Columns  uint32 `protobuf:"varint,6,opt,name=columns,proto3" json:"columns,omitempty"`
+	// The user (or USER:GROUP) and the working directory of the command. They default to those of
+	// the container.
+	User    string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
+	WorkDir string `protobuf:"bytes,8,opt,name=work_dir,json=workDir,proto3" json:"work_dir,omitempty"`
+	// Additional environment variables, as NAME=VALUE.
+	Environment   []string `protobuf:"bytes,9,rep,name=environment,proto3" json:"environment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1849,6 +1882,27 @@ func (x *ExecInAppRequest_Start) GetColumns() uint32 {
 	return 0
 }
 
+func (x *ExecInAppRequest_Start) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ExecInAppRequest_Start) GetWorkDir() string {
+	if x != nil {
+		return x.WorkDir
+	}
+	return ""
+}
+
+func (x *ExecInAppRequest_Start) GetEnvironment() []string {
+	if x != nil {
+		return x.Environment
+	}
+	return nil
+}
+
 var File_argon_v1_app_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_service_proto_rawDesc = "" +
@@ -1861,7 +1915,7 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"public_key\x18\x02 \x01(\fR\tpublicKey\"e\n" +
 	"\x1aSignAppCertificateResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12%\n" +
-	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\"\x8c\x02\n" +
+	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\"\xc3\x02\n" +
 	"\aAppView\x12\x1f\n" +
 	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app\x123\n" +
 	"\tinstances\x18\x02 \x03(\v2\x15.argon.v1.MachineViewR\tinstances\x12\x18\n" +
@@ -1870,7 +1924,8 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\x05image\x18\x05 \x01(\tR\x05image\x12\x12\n" +
 	"\x04done\x18\x06 \x01(\rR\x04done\x12\x16\n" +
 	"\x06failed\x18\a \x01(\rR\x06failed\x125\n" +
-	"\bnext_run\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\"\xf9\x01\n" +
+	"\bnext_run\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\x125\n" +
+	"\x17uses_image_health_check\x18\t \x01(\bR\x14usesImageHealthCheck\"\xf9\x01\n" +
 	"\x10CreateAppRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x12>\n" +
@@ -1878,9 +1933,10 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\x13deletion_protection\x18\x04 \x01(\bR\x12deletionProtection\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"8\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"T\n" +
 	"\x11CreateAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"n\n" +
+	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"n\n" +
 	"\x0fListAppsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -1908,9 +1964,10 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
-	"\x14_deletion_protection\"5\n" +
+	"\x14_deletion_protection\"Q\n" +
 	"\x0eSetAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"T\n" +
+	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"T\n" +
 	"\x12RollBackAppRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\rR\x02to\x12\x1a\n" +
@@ -1957,21 +2014,24 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04line\x18\x03 \x01(\fR\x04line\x12!\n" +
 	"\ferror_stream\x18\x04 \x01(\bR\verrorStream\x12\x18\n" +
-	"\amissing\x18\x05 \x01(\tR\amissing\"\xcb\x02\n" +
+	"\amissing\x18\x05 \x01(\tR\amissing\"\x9c\x03\n" +
 	"\x10ExecInAppRequest\x126\n" +
 	"\x05start\x18\x01 \x01(\v2 .argon.v1.ExecInAppRequest.StartR\x05start\x12\x14\n" +
 	"\x05input\x18\x02 \x01(\fR\x05input\x12\x1d\n" +
 	"\n" +
 	"input_ends\x18\x03 \x01(\bR\tinputEnds\x12\x12\n" +
 	"\x04rows\x18\x04 \x01(\rR\x04rows\x12\x18\n" +
-	"\acolumns\x18\x05 \x01(\rR\acolumns\x1a\x9b\x01\n" +
+	"\acolumns\x18\x05 \x01(\rR\acolumns\x1a\xec\x01\n" +
 	"\x05Start\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\rR\binstance\x12\x18\n" +
 	"\acommand\x18\x03 \x03(\tR\acommand\x12\x1a\n" +
 	"\bterminal\x18\x04 \x01(\bR\bterminal\x12\x12\n" +
 	"\x04rows\x18\x05 \x01(\rR\x04rows\x12\x18\n" +
-	"\acolumns\x18\x06 \x01(\rR\acolumns\"x\n" +
+	"\acolumns\x18\x06 \x01(\rR\acolumns\x12\x12\n" +
+	"\x04user\x18\a \x01(\tR\x04user\x12\x19\n" +
+	"\bwork_dir\x18\b \x01(\tR\aworkDir\x12 \n" +
+	"\venvironment\x18\t \x03(\tR\venvironment\"x\n" +
 	"\x11ExecInAppResponse\x12\x16\n" +
 	"\x06output\x18\x01 \x01(\fR\x06output\x12!\n" +
 	"\ferror_output\x18\x02 \x01(\fR\verrorOutput\x12\x14\n" +

@@ -439,7 +439,10 @@ type ClusterShutdown struct {
 	Phase ShutdownPhase          `protobuf:"varint,3,opt,name=phase,proto3,enum=argon.v1.ShutdownPhase" json:"phase,omitempty"`
 	// Workloads of this priority and lower must not run. The value rises while workloads are
 	// stopping, and falls while they are starting.
-	Priority      Priority `protobuf:"varint,4,opt,name=priority,proto3,enum=argon.v1.Priority" json:"priority,omitempty"`
+	Priority Priority `protobuf:"varint,4,opt,name=priority,proto3,enum=argon.v1.Priority" json:"priority,omitempty"`
+	// For each project, by name, the lowest start order that is stopping at the current priority.
+	// Without an entry, only the project's workloads that have no start order are stopping.
+	StartOrders   map[string]uint32 `protobuf:"bytes,5,rep,name=start_orders,json=startOrders,proto3" json:"start_orders,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -500,6 +503,13 @@ func (x *ClusterShutdown) GetPriority() Priority {
 		return x.Priority
 	}
 	return Priority_PRIORITY_UNSPECIFIED
+}
+
+func (x *ClusterShutdown) GetStartOrders() map[string]uint32 {
+	if x != nil {
+		return x.StartOrders
+	}
+	return nil
 }
 
 // CaRotation is a period during which two CAs are trusted.
@@ -1394,12 +1404,16 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\trelay_ids\x18< \x03(\tR\brelayIds\x127\n" +
 	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\x12G\n" +
 	"\x11identity_provider\x18G \x01(\v2\x1a.argon.v1.IdentityProviderR\x10identityProvider\x121\n" +
-	"\aconsole\x18H \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\"\xb2\x01\n" +
+	"\aconsole\x18H \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\"\xc1\x02\n" +
 	"\x0fClusterShutdown\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05phase\x18\x03 \x01(\x0e2\x17.argon.v1.ShutdownPhaseR\x05phase\x12.\n" +
-	"\bpriority\x18\x04 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\"\x97\x01\n" +
+	"\bpriority\x18\x04 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\x12M\n" +
+	"\fstart_orders\x18\x05 \x03(\v2*.argon.v1.ClusterShutdown.StartOrdersEntryR\vstartOrders\x1a>\n" +
+	"\x10StartOrdersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x97\x01\n" +
 	"\n" +
 	"CaRotation\x124\n" +
 	"\astarted\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x127\n" +
@@ -1507,7 +1521,7 @@ func file_argon_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_argon_v1_cluster_proto_goTypes = []any{
 	(ShutdownPhase)(0),            // 0: argon.v1.ShutdownPhase
 	(Balance)(0),                  // 1: argon.v1.Balance
@@ -1522,48 +1536,50 @@ var file_argon_v1_cluster_proto_goTypes = []any{
 	(*ClientCertificate)(nil),     // 10: argon.v1.ClientCertificate
 	(*IdentityProvider)(nil),      // 11: argon.v1.IdentityProvider
 	(*ConsoleStatus)(nil),         // 12: argon.v1.ConsoleStatus
-	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(*SecretValue)(nil),           // 14: argon.v1.SecretValue
-	(Priority)(0),                 // 15: argon.v1.Priority
-	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
-	(CpuLevel)(0),                 // 17: argon.v1.CpuLevel
-	(Role)(0),                     // 18: argon.v1.Role
+	nil,                           // 13: argon.v1.ClusterShutdown.StartOrdersEntry
+	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*SecretValue)(nil),           // 15: argon.v1.SecretValue
+	(Priority)(0),                 // 16: argon.v1.Priority
+	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
+	(CpuLevel)(0),                 // 18: argon.v1.CpuLevel
+	(Role)(0),                     // 19: argon.v1.Role
 }
 var file_argon_v1_cluster_proto_depIdxs = []int32{
-	13, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
+	14, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
 	8,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
 	6,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
-	14, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
-	13, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
+	15, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
+	14, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
 	4,  // 5: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
 	5,  // 6: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
-	13, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
+	14, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
 	11, // 8: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
 	12, // 9: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
-	13, // 10: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
+	14, // 10: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
 	0,  // 11: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
-	15, // 12: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
-	13, // 13: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
-	7,  // 14: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
-	16, // 15: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
-	16, // 16: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
-	16, // 17: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
-	16, // 18: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
-	1,  // 19: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	17, // 20: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
-	13, // 21: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
-	13, // 22: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	18, // 23: argon.v1.Token.roles:type_name -> argon.v1.Role
-	13, // 24: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	13, // 25: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	13, // 26: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	2,  // 27: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
-	13, // 28: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	16, // 12: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
+	13, // 13: argon.v1.ClusterShutdown.start_orders:type_name -> argon.v1.ClusterShutdown.StartOrdersEntry
+	14, // 14: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	7,  // 15: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
+	17, // 16: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
+	17, // 17: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
+	17, // 18: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
+	17, // 19: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
+	1,  // 20: argon.v1.Settings.balance:type_name -> argon.v1.Balance
+	18, // 21: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
+	14, // 22: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
+	14, // 23: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	19, // 24: argon.v1.Token.roles:type_name -> argon.v1.Role
+	14, // 25: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	14, // 26: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	14, // 27: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	2,  // 28: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
+	14, // 29: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }
@@ -1580,7 +1596,7 @@ func file_argon_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_proto_rawDesc), len(file_argon_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2476,8 +2476,8 @@ func (x *ShowBalanceRequest) GetAssumeRequested() bool {
 type ShowBalanceResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Balance Balance                `protobuf:"varint,1,opt,name=balance,proto3,enum=argon.v1.Balance" json:"balance,omitempty"`
-	// The imbalance score: the standard deviation of server utilization in percentage points, summed
-	// over CPU, memory and disk. 0 means perfectly balanced.
+	// The imbalance score: the root of the summed variances of all utilizations in BalanceServer, in
+	// percentage points. 0 means perfectly balanced.
 	Score float64 `protobuf:"fixed64,2,opt,name=score,proto3" json:"score,omitempty"`
 	// The imbalance score that the proposed moves would achieve. A proposed machine move counts only
 	// if RunBalance would make it.
@@ -2590,9 +2590,12 @@ type BalanceServer struct {
 	Memory     float64                `protobuf:"fixed64,3,opt,name=memory,proto3" json:"memory,omitempty"`
 	Disk       float64                `protobuf:"fixed64,4,opt,name=disk,proto3" json:"disk,omitempty"`
 	// The measured CPU utilization, and the workloads' measured use of memory and NIC bandwidth.
-	CpusUsed      float64 `protobuf:"fixed64,5,opt,name=cpus_used,json=cpusUsed,proto3" json:"cpus_used,omitempty"`
-	MemoryUsed    float64 `protobuf:"fixed64,6,opt,name=memory_used,json=memoryUsed,proto3" json:"memory_used,omitempty"`
-	Network       float64 `protobuf:"fixed64,7,opt,name=network,proto3" json:"network,omitempty"`
+	CpusUsed   float64 `protobuf:"fixed64,5,opt,name=cpus_used,json=cpusUsed,proto3" json:"cpus_used,omitempty"`
+	MemoryUsed float64 `protobuf:"fixed64,6,opt,name=memory_used,json=memoryUsed,proto3" json:"memory_used,omitempty"`
+	Network    float64 `protobuf:"fixed64,7,opt,name=network,proto3" json:"network,omitempty"`
+	// The full size of the server's replicas and images, relative to its disk capacity. Thin
+	// provisioning allows values above 1. The disk field counts only the space in use.
+	DiskAllocated float64 `protobuf:"fixed64,8,opt,name=disk_allocated,json=diskAllocated,proto3" json:"disk_allocated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2676,6 +2679,13 @@ func (x *BalanceServer) GetNetwork() float64 {
 	return 0
 }
 
+func (x *BalanceServer) GetDiskAllocated() float64 {
+	if x != nil {
+		return x.DiskAllocated
+	}
+	return 0
+}
+
 // BalanceMove is a proposed or running move of a machine, volume replica or image copy.
 type BalanceMove struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -2698,7 +2708,17 @@ type BalanceMove struct {
 	// Empty if the move only improves the balance.
 	ViolatedRule string `protobuf:"bytes,10,opt,name=violated_rule,json=violatedRule,proto3" json:"violated_rule,omitempty"`
 	// Remedies for the problems that this message describes.
-	Hints         []*Hint `protobuf:"bytes,11,rep,name=hints,proto3" json:"hints,omitempty"`
+	Hints []*Hint `protobuf:"bytes,11,rep,name=hints,proto3" json:"hints,omitempty"`
+	// The quantity that the move improves most: the name of a utilization field of BalanceServer, or
+	// "locality" if the move brings a machine and its data together. Empty for a move that is in
+	// progress or that has a violated_rule.
+	Improves string `protobuf:"bytes,12,opt,name=improves,proto3" json:"improves,omitempty"`
+	// That utilization on the source and target servers, before and after the move. All are 0 unless
+	// the improves field names a utilization.
+	FromBefore    float64 `protobuf:"fixed64,13,opt,name=from_before,json=fromBefore,proto3" json:"from_before,omitempty"`
+	FromAfter     float64 `protobuf:"fixed64,14,opt,name=from_after,json=fromAfter,proto3" json:"from_after,omitempty"`
+	ToBefore      float64 `protobuf:"fixed64,15,opt,name=to_before,json=toBefore,proto3" json:"to_before,omitempty"`
+	ToAfter       float64 `protobuf:"fixed64,16,opt,name=to_after,json=toAfter,proto3" json:"to_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2808,6 +2828,41 @@ func (x *BalanceMove) GetHints() []*Hint {
 		return x.Hints
 	}
 	return nil
+}
+
+func (x *BalanceMove) GetImproves() string {
+	if x != nil {
+		return x.Improves
+	}
+	return ""
+}
+
+func (x *BalanceMove) GetFromBefore() float64 {
+	if x != nil {
+		return x.FromBefore
+	}
+	return 0
+}
+
+func (x *BalanceMove) GetFromAfter() float64 {
+	if x != nil {
+		return x.FromAfter
+	}
+	return 0
+}
+
+func (x *BalanceMove) GetToBefore() float64 {
+	if x != nil {
+		return x.ToBefore
+	}
+	return 0
+}
+
+func (x *BalanceMove) GetToAfter() float64 {
+	if x != nil {
+		return x.ToAfter
+	}
+	return 0
 }
 
 // ShutdownProgress describes a cluster shutdown.
@@ -4027,7 +4082,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x05moves\x18\x05 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12%\n" +
 	"\x0eblocked_reason\x18\x06 \x01(\tR\rblockedReason\x124\n" +
 	"\arunning\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\arunning\x12@\n" +
-	"\x0eremaining_time\x18\b \x01(\v2\x19.google.protobuf.DurationR\rremainingTime\"\xc8\x01\n" +
+	"\x0eremaining_time\x18\b \x01(\v2\x19.google.protobuf.DurationR\rremainingTime\"\xef\x01\n" +
 	"\rBalanceServer\x12\x1f\n" +
 	"\vserver_name\x18\x01 \x01(\tR\n" +
 	"serverName\x12\x12\n" +
@@ -4037,7 +4092,8 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\tcpus_used\x18\x05 \x01(\x01R\bcpusUsed\x12\x1f\n" +
 	"\vmemory_used\x18\x06 \x01(\x01R\n" +
 	"memoryUsed\x12\x18\n" +
-	"\anetwork\x18\a \x01(\x01R\anetwork\"\xf7\x02\n" +
+	"\anetwork\x18\a \x01(\x01R\anetwork\x12%\n" +
+	"\x0edisk_allocated\x18\b \x01(\x01R\rdiskAllocated\"\x8b\x04\n" +
 	"\vBalanceMove\x12!\n" +
 	"\fmachine_name\x18\x01 \x01(\tR\vmachineName\x12\x1f\n" +
 	"\vvolume_name\x18\x02 \x01(\tR\n" +
@@ -4054,7 +4110,14 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"image_name\x18\t \x01(\tR\timageName\x12#\n" +
 	"\rviolated_rule\x18\n" +
 	" \x01(\tR\fviolatedRule\x12$\n" +
-	"\x05hints\x18\v \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xb9\x01\n" +
+	"\x05hints\x18\v \x03(\v2\x0e.argon.v1.HintR\x05hints\x12\x1a\n" +
+	"\bimproves\x18\f \x01(\tR\bimproves\x12\x1f\n" +
+	"\vfrom_before\x18\r \x01(\x01R\n" +
+	"fromBefore\x12\x1d\n" +
+	"\n" +
+	"from_after\x18\x0e \x01(\x01R\tfromAfter\x12\x1b\n" +
+	"\tto_before\x18\x0f \x01(\x01R\btoBefore\x12\x19\n" +
+	"\bto_after\x18\x10 \x01(\x01R\atoAfter\"\xb9\x01\n" +
 	"\x10ShutdownProgress\x12-\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x17.argon.v1.ShutdownPhaseR\x05phase\x12\x1c\n" +
 	"\tremaining\x18\x02 \x01(\rR\tremaining\x12'\n" +

@@ -278,7 +278,9 @@ type AuditEntry struct {
 	// The reason code of a failure, such as "not-found".
 	ErrorReason string `protobuf:"bytes,6,opt,name=error_reason,json=errorReason,proto3" json:"error_reason,omitempty"`
 	// Set if the call acted on a project and not on the cluster.
-	InProject     bool `protobuf:"varint,7,opt,name=in_project,json=inProject,proto3" json:"in_project,omitempty"`
+	InProject bool `protobuf:"varint,7,opt,name=in_project,json=inProject,proto3" json:"in_project,omitempty"`
+	// The content of a privilege change, such as the granted roles. Empty for other calls.
+	Details       string `protobuf:"bytes,8,opt,name=details,proto3" json:"details,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -362,6 +364,13 @@ func (x *AuditEntry) GetInProject() bool {
 	return false
 }
 
+func (x *AuditEntry) GetDetails() string {
+	if x != nil {
+		return x.Details
+	}
+	return ""
+}
+
 var File_argon_v1_event_proto protoreflect.FileDescriptor
 
 const file_argon_v1_event_proto_rawDesc = "" +
@@ -380,7 +389,7 @@ const file_argon_v1_event_proto_rawDesc = "" +
 	"\amessage\x18\t \x01(\tR\amessage\x12\x18\n" +
 	"\aproject\x18\n" +
 	" \x01(\tR\aproject\x12*\n" +
-	"\x05audit\x18\v \x01(\v2\x14.argon.v1.AuditEntryR\x05audit\"\xf4\x01\n" +
+	"\x05audit\x18\v \x01(\v2\x14.argon.v1.AuditEntryR\x05audit\"\x8e\x02\n" +
 	"\n" +
 	"AuditEntry\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1e\n" +
@@ -392,7 +401,8 @@ const file_argon_v1_event_proto_rawDesc = "" +
 	"\x06result\x18\x05 \x01(\x0e2\x15.argon.v1.AuditResultR\x06result\x12!\n" +
 	"\ferror_reason\x18\x06 \x01(\tR\verrorReason\x12\x1d\n" +
 	"\n" +
-	"in_project\x18\a \x01(\bR\tinProject*a\n" +
+	"in_project\x18\a \x01(\bR\tinProject\x12\x18\n" +
+	"\adetails\x18\b \x01(\tR\adetails*a\n" +
 	"\bSeverity\x12\x18\n" +
 	"\x14SEVERITY_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSEVERITY_INFO\x10\x01\x12\x14\n" +

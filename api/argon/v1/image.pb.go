@@ -24,6 +24,64 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// PullPolicy decides when a registry is asked for the image that a tag refers to.
+type PullPolicy int32
+
+const (
+	// Pull the image if the tag has changed. If the registry fails, use the cluster's image with a
+	// warning. A tag that came from an imported archive is not looked up.
+	PullPolicy_PULL_POLICY_UNSPECIFIED PullPolicy = 0
+	// Pull the image if the tag has changed, and fail if the registry does.
+	PullPolicy_PULL_POLICY_ALWAYS PullPolicy = 1
+	// Pull the image only if the cluster has none with that tag.
+	PullPolicy_PULL_POLICY_MISSING PullPolicy = 2
+	// Never contact the registry.
+	PullPolicy_PULL_POLICY_NEVER PullPolicy = 3
+)
+
+// Enum value maps for PullPolicy.
+var (
+	PullPolicy_name = map[int32]string{
+		0: "PULL_POLICY_UNSPECIFIED",
+		1: "PULL_POLICY_ALWAYS",
+		2: "PULL_POLICY_MISSING",
+		3: "PULL_POLICY_NEVER",
+	}
+	PullPolicy_value = map[string]int32{
+		"PULL_POLICY_UNSPECIFIED": 0,
+		"PULL_POLICY_ALWAYS":      1,
+		"PULL_POLICY_MISSING":     2,
+		"PULL_POLICY_NEVER":       3,
+	}
+)
+
+func (x PullPolicy) Enum() *PullPolicy {
+	p := new(PullPolicy)
+	*p = x
+	return p
+}
+
+func (x PullPolicy) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PullPolicy) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_image_proto_enumTypes[0].Descriptor()
+}
+
+func (PullPolicy) Type() protoreflect.EnumType {
+	return &file_argon_v1_image_proto_enumTypes[0]
+}
+
+func (x PullPolicy) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PullPolicy.Descriptor instead.
+func (PullPolicy) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_image_proto_rawDescGZIP(), []int{0}
+}
+
 type Image struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
@@ -46,6 +104,18 @@ type Image struct {
 	// The architectures that the image runs on, or empty if they are unknown. Only an app image can
 	// have several.
 	Architectures []Architecture `protobuf:"varint,16,rep,packed,name=architectures,proto3,enum=argon.v1.Architecture" json:"architectures,omitempty"`
+	// The configuration of a container image. For several architectures, it is that of the first.
+	Config *ImageConfig `protobuf:"bytes,17,opt,name=config,proto3" json:"config,omitempty"`
+	// The fully qualified tags that resolve to this container image. A tag moves to the image that
+	// was pulled or imported last.
+	Tags []string `protobuf:"bytes,18,rep,name=tags,proto3" json:"tags,omitempty"`
+	// The digest of the source, as "sha256:HEX": the manifest or index in the registry, or the
+	// imported file. Set only for container images and the disks built from them.
+	SourceDigest string `protobuf:"bytes,19,opt,name=source_digest,json=sourceDigest,proto3" json:"source_digest,omitempty"`
+	// The image was imported implicitly for a workload, and is garbage-collected when unused.
+	Automatic bool `protobuf:"varint,20,opt,name=automatic,proto3" json:"automatic,omitempty"`
+	// When an automatic image lost its last user. Unset while the image is in use.
+	UnusedSince   *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=unused_since,json=unusedSince,proto3" json:"unused_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -146,6 +216,41 @@ func (x *Image) GetDesiredReplicas() uint32 {
 func (x *Image) GetArchitectures() []Architecture {
 	if x != nil {
 		return x.Architectures
+	}
+	return nil
+}
+
+func (x *Image) GetConfig() *ImageConfig {
+	if x != nil {
+		return x.Config
+	}
+	return nil
+}
+
+func (x *Image) GetTags() []string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *Image) GetSourceDigest() string {
+	if x != nil {
+		return x.SourceDigest
+	}
+	return ""
+}
+
+func (x *Image) GetAutomatic() bool {
+	if x != nil {
+		return x.Automatic
+	}
+	return false
+}
+
+func (x *Image) GetUnusedSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UnusedSince
 	}
 	return nil
 }
@@ -311,11 +416,142 @@ func (x *ImageCopy) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
+// ImageConfig is the execution configuration of a container image, as defined by the OCI image
+// specification and Docker's extensions to it.
+type ImageConfig struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// NAME=VALUE.
+	Environment []string `protobuf:"bytes,2,rep,name=environment,proto3" json:"environment,omitempty"`
+	Entrypoint  []string `protobuf:"bytes,3,rep,name=entrypoint,proto3" json:"entrypoint,omitempty"`
+	Command     []string `protobuf:"bytes,4,rep,name=command,proto3" json:"command,omitempty"`
+	WorkDir     string   `protobuf:"bytes,5,opt,name=work_dir,json=workDir,proto3" json:"work_dir,omitempty"`
+	StopSignal  string   `protobuf:"bytes,6,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
+	// The ports from EXPOSE, such as "80/tcp", sorted.
+	ExposedPorts []string `protobuf:"bytes,7,rep,name=exposed_ports,json=exposedPorts,proto3" json:"exposed_ports,omitempty"`
+	// The paths from VOLUME, sorted.
+	Volumes []string          `protobuf:"bytes,8,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Labels  map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The check from HEALTHCHECK, with Docker's defaults filled in. Unset if there is none.
+	Health *HealthCheck `protobuf:"bytes,10,opt,name=health,proto3" json:"health,omitempty"`
+	// One message for each part of the configuration that is not honoured or not recorded here.
+	Warnings      []string `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImageConfig) Reset() {
+	*x = ImageConfig{}
+	mi := &file_argon_v1_image_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImageConfig) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImageConfig) ProtoMessage() {}
+
+func (x *ImageConfig) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImageConfig.ProtoReflect.Descriptor instead.
+func (*ImageConfig) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ImageConfig) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ImageConfig) GetEnvironment() []string {
+	if x != nil {
+		return x.Environment
+	}
+	return nil
+}
+
+func (x *ImageConfig) GetEntrypoint() []string {
+	if x != nil {
+		return x.Entrypoint
+	}
+	return nil
+}
+
+func (x *ImageConfig) GetCommand() []string {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+func (x *ImageConfig) GetWorkDir() string {
+	if x != nil {
+		return x.WorkDir
+	}
+	return ""
+}
+
+func (x *ImageConfig) GetStopSignal() string {
+	if x != nil {
+		return x.StopSignal
+	}
+	return ""
+}
+
+func (x *ImageConfig) GetExposedPorts() []string {
+	if x != nil {
+		return x.ExposedPorts
+	}
+	return nil
+}
+
+func (x *ImageConfig) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ImageConfig) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ImageConfig) GetHealth() *HealthCheck {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+func (x *ImageConfig) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 var File_argon_v1_image_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x84\x03\n" +
+	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\x04\n" +
 	"\x05Image\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -327,7 +563,12 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\bremoving\x18\a \x01(\bR\bremoving\x12,\n" +
 	"\x05hints\x18\b \x01(\v2\x16.argon.v1.MachineHintsR\x05hints\x12)\n" +
 	"\x10desired_replicas\x18\x0f \x01(\rR\x0fdesiredReplicas\x12<\n" +
-	"\rarchitectures\x18\x10 \x03(\x0e2\x16.argon.v1.ArchitectureR\rarchitectures\"\x91\x01\n" +
+	"\rarchitectures\x18\x10 \x03(\x0e2\x16.argon.v1.ArchitectureR\rarchitectures\x12-\n" +
+	"\x06config\x18\x11 \x01(\v2\x15.argon.v1.ImageConfigR\x06config\x12\x12\n" +
+	"\x04tags\x18\x12 \x03(\tR\x04tags\x12#\n" +
+	"\rsource_digest\x18\x13 \x01(\tR\fsourceDigest\x12\x1c\n" +
+	"\tautomatic\x18\x14 \x01(\bR\tautomatic\x12=\n" +
+	"\funused_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vunusedSince\"\x91\x01\n" +
 	"\fMachineHints\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12.\n" +
@@ -339,7 +580,32 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\fcopied_bytes\x18\x03 \x01(\x04R\vcopiedBytes\x12#\n" +
 	"\rchecked_bytes\x18\x04 \x01(\x04R\fcheckedBytes\x12\x16\n" +
 	"\x06moving\x18\x05 \x01(\bR\x06moving\x120\n" +
-	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05sinceB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xbe\x03\n" +
+	"\vImageConfig\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12%\n" +
+	"\venvironment\x18\x02 \x03(\tB\x03\x80\x01\x01R\venvironment\x12\x1e\n" +
+	"\n" +
+	"entrypoint\x18\x03 \x03(\tR\n" +
+	"entrypoint\x12\x18\n" +
+	"\acommand\x18\x04 \x03(\tR\acommand\x12\x19\n" +
+	"\bwork_dir\x18\x05 \x01(\tR\aworkDir\x12\x1f\n" +
+	"\vstop_signal\x18\x06 \x01(\tR\n" +
+	"stopSignal\x12#\n" +
+	"\rexposed_ports\x18\a \x03(\tR\fexposedPorts\x12\x18\n" +
+	"\avolumes\x18\b \x03(\tR\avolumes\x129\n" +
+	"\x06labels\x18\t \x03(\v2!.argon.v1.ImageConfig.LabelsEntryR\x06labels\x12-\n" +
+	"\x06health\x18\n" +
+	" \x01(\v2\x15.argon.v1.HealthCheckR\x06health\x12\x1a\n" +
+	"\bwarnings\x18\v \x03(\tR\bwarnings\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01*q\n" +
+	"\n" +
+	"PullPolicy\x12\x1b\n" +
+	"\x17PULL_POLICY_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12PULL_POLICY_ALWAYS\x10\x01\x12\x17\n" +
+	"\x13PULL_POLICY_MISSING\x10\x02\x12\x15\n" +
+	"\x11PULL_POLICY_NEVER\x10\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_image_proto_rawDescOnce sync.Once
@@ -353,28 +619,37 @@ func file_argon_v1_image_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_proto_rawDescData
 }
 
-var file_argon_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_argon_v1_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_argon_v1_image_proto_goTypes = []any{
-	(*Image)(nil),                 // 0: argon.v1.Image
-	(*MachineHints)(nil),          // 1: argon.v1.MachineHints
-	(*ImageCopy)(nil),             // 2: argon.v1.ImageCopy
-	(*Meta)(nil),                  // 3: argon.v1.Meta
-	(Architecture)(0),             // 4: argon.v1.Architecture
-	(Firmware)(0),                 // 5: argon.v1.Firmware
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(PullPolicy)(0),               // 0: argon.v1.PullPolicy
+	(*Image)(nil),                 // 1: argon.v1.Image
+	(*MachineHints)(nil),          // 2: argon.v1.MachineHints
+	(*ImageCopy)(nil),             // 3: argon.v1.ImageCopy
+	(*ImageConfig)(nil),           // 4: argon.v1.ImageConfig
+	nil,                           // 5: argon.v1.ImageConfig.LabelsEntry
+	(*Meta)(nil),                  // 6: argon.v1.Meta
+	(Architecture)(0),             // 7: argon.v1.Architecture
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(Firmware)(0),                 // 9: argon.v1.Firmware
+	(*HealthCheck)(nil),           // 10: argon.v1.HealthCheck
 }
 var file_argon_v1_image_proto_depIdxs = []int32{
-	3, // 0: argon.v1.Image.meta:type_name -> argon.v1.Meta
-	2, // 1: argon.v1.Image.copies:type_name -> argon.v1.ImageCopy
-	1, // 2: argon.v1.Image.hints:type_name -> argon.v1.MachineHints
-	4, // 3: argon.v1.Image.architectures:type_name -> argon.v1.Architecture
-	5, // 4: argon.v1.MachineHints.firmware:type_name -> argon.v1.Firmware
-	6, // 5: argon.v1.ImageCopy.since:type_name -> google.protobuf.Timestamp
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	6,  // 0: argon.v1.Image.meta:type_name -> argon.v1.Meta
+	3,  // 1: argon.v1.Image.copies:type_name -> argon.v1.ImageCopy
+	2,  // 2: argon.v1.Image.hints:type_name -> argon.v1.MachineHints
+	7,  // 3: argon.v1.Image.architectures:type_name -> argon.v1.Architecture
+	4,  // 4: argon.v1.Image.config:type_name -> argon.v1.ImageConfig
+	8,  // 5: argon.v1.Image.unused_since:type_name -> google.protobuf.Timestamp
+	9,  // 6: argon.v1.MachineHints.firmware:type_name -> argon.v1.Firmware
+	8,  // 7: argon.v1.ImageCopy.since:type_name -> google.protobuf.Timestamp
+	5,  // 8: argon.v1.ImageConfig.labels:type_name -> argon.v1.ImageConfig.LabelsEntry
+	10, // 9: argon.v1.ImageConfig.health:type_name -> argon.v1.HealthCheck
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_proto_init() }
@@ -390,13 +665,14 @@ func file_argon_v1_image_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_image_proto_rawDesc), len(file_argon_v1_image_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   3,
+			NumEnums:      1,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_image_proto_goTypes,
 		DependencyIndexes: file_argon_v1_image_proto_depIdxs,
+		EnumInfos:         file_argon_v1_image_proto_enumTypes,
 		MessageInfos:      file_argon_v1_image_proto_msgTypes,
 	}.Build()
 	File_argon_v1_image_proto = out.File

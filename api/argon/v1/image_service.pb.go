@@ -899,6 +899,555 @@ func (x *CheckXenBootResponse) GetLacksPvhKernel() bool {
 	return false
 }
 
+type PullImageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of an image in the project, or a reference such as "nginx:1.27".
+	Reference     string     `protobuf:"bytes,1,opt,name=reference,proto3" json:"reference,omitempty"`
+	Pull          PullPolicy `protobuf:"varint,2,opt,name=pull,proto3,enum=argon.v1.PullPolicy" json:"pull,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullImageRequest) Reset() {
+	*x = PullImageRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullImageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullImageRequest) ProtoMessage() {}
+
+func (x *PullImageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullImageRequest.ProtoReflect.Descriptor instead.
+func (*PullImageRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *PullImageRequest) GetReference() string {
+	if x != nil {
+		return x.Reference
+	}
+	return ""
+}
+
+func (x *PullImageRequest) GetPull() PullPolicy {
+	if x != nil {
+		return x.Pull
+	}
+	return PullPolicy_PULL_POLICY_UNSPECIFIED
+}
+
+type PullImageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The progress, as in ImportImageResponse.
+	Phase      string `protobuf:"bytes,1,opt,name=phase,proto3" json:"phase,omitempty"`
+	DoneBytes  uint64 `protobuf:"varint,2,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
+	TotalBytes uint64 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	// Set in the last message.
+	Image *Image `protobuf:"bytes,4,opt,name=image,proto3" json:"image,omitempty"`
+	// This call imported the image.
+	Imported      bool     `protobuf:"varint,5,opt,name=imported,proto3" json:"imported,omitempty"`
+	Warnings      []string `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullImageResponse) Reset() {
+	*x = PullImageResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullImageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullImageResponse) ProtoMessage() {}
+
+func (x *PullImageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullImageResponse.ProtoReflect.Descriptor instead.
+func (*PullImageResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *PullImageResponse) GetPhase() string {
+	if x != nil {
+		return x.Phase
+	}
+	return ""
+}
+
+func (x *PullImageResponse) GetDoneBytes() uint64 {
+	if x != nil {
+		return x.DoneBytes
+	}
+	return 0
+}
+
+func (x *PullImageResponse) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *PullImageResponse) GetImage() *Image {
+	if x != nil {
+		return x.Image
+	}
+	return nil
+}
+
+func (x *PullImageResponse) GetImported() bool {
+	if x != nil {
+		return x.Imported
+	}
+	return false
+}
+
+func (x *PullImageResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type PruneImagesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only report the images.
+	DryRun        bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PruneImagesRequest) Reset() {
+	*x = PruneImagesRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PruneImagesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PruneImagesRequest) ProtoMessage() {}
+
+func (x *PruneImagesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PruneImagesRequest.ProtoReflect.Descriptor instead.
+func (*PruneImagesRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *PruneImagesRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type PruneImagesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Images        []*Image               `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PruneImagesResponse) Reset() {
+	*x = PruneImagesResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PruneImagesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PruneImagesResponse) ProtoMessage() {}
+
+func (x *PruneImagesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PruneImagesResponse.ProtoReflect.Descriptor instead.
+func (*PruneImagesResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *PruneImagesResponse) GetImages() []*Image {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
+type SetRegistryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The registry's host name, with an optional port.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The user name and the password or access token. Both are empty for anonymous access.
+	Username string `protobuf:"bytes,2,opt,name=username,proto3" json:"username,omitempty"`
+	Password string `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
+	// See Registry.
+	CaPem     string `protobuf:"bytes,4,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
+	PlainHttp bool   `protobuf:"varint,5,opt,name=plain_http,json=plainHttp,proto3" json:"plain_http,omitempty"`
+	// Store the settings without logging in to the registry first.
+	SkipCheck     bool `protobuf:"varint,6,opt,name=skip_check,json=skipCheck,proto3" json:"skip_check,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetRegistryRequest) Reset() {
+	*x = SetRegistryRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetRegistryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetRegistryRequest) ProtoMessage() {}
+
+func (x *SetRegistryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetRegistryRequest.ProtoReflect.Descriptor instead.
+func (*SetRegistryRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *SetRegistryRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetRegistryRequest) GetUsername() string {
+	if x != nil {
+		return x.Username
+	}
+	return ""
+}
+
+func (x *SetRegistryRequest) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
+}
+
+func (x *SetRegistryRequest) GetCaPem() string {
+	if x != nil {
+		return x.CaPem
+	}
+	return ""
+}
+
+func (x *SetRegistryRequest) GetPlainHttp() bool {
+	if x != nil {
+		return x.PlainHttp
+	}
+	return false
+}
+
+func (x *SetRegistryRequest) GetSkipCheck() bool {
+	if x != nil {
+		return x.SkipCheck
+	}
+	return false
+}
+
+type SetRegistryResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Registry      *Registry              `protobuf:"bytes,1,opt,name=registry,proto3" json:"registry,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetRegistryResponse) Reset() {
+	*x = SetRegistryResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetRegistryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetRegistryResponse) ProtoMessage() {}
+
+func (x *SetRegistryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetRegistryResponse.ProtoReflect.Descriptor instead.
+func (*SetRegistryResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *SetRegistryResponse) GetRegistry() *Registry {
+	if x != nil {
+		return x.Registry
+	}
+	return nil
+}
+
+type ListRegistriesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum number of results per page, at most 1000. 0 returns all results.
+	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous page.
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRegistriesRequest) Reset() {
+	*x = ListRegistriesRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRegistriesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRegistriesRequest) ProtoMessage() {}
+
+func (x *ListRegistriesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRegistriesRequest.ProtoReflect.Descriptor instead.
+func (*ListRegistriesRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ListRegistriesRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListRegistriesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type ListRegistriesResponse struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Registries []*Registry            `protobuf:"bytes,1,rep,name=registries,proto3" json:"registries,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListRegistriesResponse) Reset() {
+	*x = ListRegistriesResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListRegistriesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListRegistriesResponse) ProtoMessage() {}
+
+func (x *ListRegistriesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListRegistriesResponse.ProtoReflect.Descriptor instead.
+func (*ListRegistriesResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ListRegistriesResponse) GetRegistries() []*Registry {
+	if x != nil {
+		return x.Registries
+	}
+	return nil
+}
+
+func (x *ListRegistriesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+type RemoveRegistryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The registry's host name, with an optional port.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveRegistryRequest) Reset() {
+	*x = RemoveRegistryRequest{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveRegistryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveRegistryRequest) ProtoMessage() {}
+
+func (x *RemoveRegistryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveRegistryRequest.ProtoReflect.Descriptor instead.
+func (*RemoveRegistryRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *RemoveRegistryRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RemoveRegistryResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveRegistryResponse) Reset() {
+	*x = RemoveRegistryResponse{}
+	mi := &file_argon_v1_image_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveRegistryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveRegistryResponse) ProtoMessage() {}
+
+func (x *RemoveRegistryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_image_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveRegistryResponse.ProtoReflect.Descriptor instead.
+func (*RemoveRegistryResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{25}
+}
+
 type ImportImageRequest_Header struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -917,14 +1466,16 @@ type ImportImageRequest_Header struct {
 	Source string `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`
 	// The architecture of a disk or a kernel. If unspecified, it is detected where possible. For an
 	// app image, this selects one architecture instead of those of the cluster's servers.
-	Architecture  Architecture `protobuf:"varint,7,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
+	Architecture Architecture `protobuf:"varint,7,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
+	// See Image.automatic. If the name is taken, a numeric suffix is added.
+	Automatic     bool `protobuf:"varint,8,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportImageRequest_Header) Reset() {
 	*x = ImportImageRequest_Header{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[16]
+	mi := &file_argon_v1_image_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +1487,7 @@ func (x *ImportImageRequest_Header) String() string {
 func (*ImportImageRequest_Header) ProtoMessage() {}
 
 func (x *ImportImageRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[16]
+	mi := &file_argon_v1_image_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,14 +1552,21 @@ func (x *ImportImageRequest_Header) GetArchitecture() Architecture {
 	return Architecture_ARCHITECTURE_UNSPECIFIED
 }
 
+func (x *ImportImageRequest_Header) GetAutomatic() bool {
+	if x != nil {
+		return x.Automatic
+	}
+	return false
+}
+
 var File_argon_v1_image_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\"\xca\x02\n" +
+	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\"\xe8\x02\n" +
 	"\x12ImportImageRequest\x12=\n" +
 	"\x06header\x18\x01 \x01(\v2#.argon.v1.ImportImageRequest.HeaderH\x00R\x06header\x12\x14\n" +
-	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\xd6\x01\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\xf4\x01\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\tR\x06format\x12\x16\n" +
@@ -1017,7 +1575,8 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x05 \x01(\x04R\tsizeBytes\x12\x16\n" +
 	"\x06source\x18\x06 \x01(\tR\x06source\x12:\n" +
-	"\farchitecture\x18\a \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitectureB\x06\n" +
+	"\farchitecture\x18\a \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitecture\x12\x1c\n" +
+	"\tautomatic\x18\b \x01(\bR\tautomaticB\x06\n" +
 	"\x04part\"\x92\x01\n" +
 	"\x13ImportImageResponse\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
@@ -1066,7 +1625,47 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x14CheckXenBootResponse\x12*\n" +
 	"\x11lacks_grub_config\x18\x01 \x01(\bR\x0flacksGrubConfig\x12&\n" +
 	"\x0flacks_pv_kernel\x18\x02 \x01(\bR\rlacksPvKernel\x12(\n" +
-	"\x10lacks_pvh_kernel\x18\x03 \x01(\bR\x0elacksPvhKernel2\x96\x06\n" +
+	"\x10lacks_pvh_kernel\x18\x03 \x01(\bR\x0elacksPvhKernel\"_\n" +
+	"\x10PullImageRequest\x12!\n" +
+	"\treference\x18\x01 \x01(\tB\x03\x80\x01\x01R\treference\x12(\n" +
+	"\x04pull\x18\x02 \x01(\x0e2\x14.argon.v1.PullPolicyR\x04pull\"\xc8\x01\n" +
+	"\x11PullImageResponse\x12\x14\n" +
+	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
+	"\n" +
+	"done_bytes\x18\x02 \x01(\x04R\tdoneBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
+	"totalBytes\x12%\n" +
+	"\x05image\x18\x04 \x01(\v2\x0f.argon.v1.ImageR\x05image\x12\x1a\n" +
+	"\bimported\x18\x05 \x01(\bR\bimported\x12\x1a\n" +
+	"\bwarnings\x18\x06 \x03(\tR\bwarnings\"-\n" +
+	"\x12PruneImagesRequest\x12\x17\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\">\n" +
+	"\x13PruneImagesResponse\x12'\n" +
+	"\x06images\x18\x01 \x03(\v2\x0f.argon.v1.ImageR\x06images\"\xba\x01\n" +
+	"\x12SetRegistryRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\busername\x18\x02 \x01(\tR\busername\x12\x1f\n" +
+	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\x12\x15\n" +
+	"\x06ca_pem\x18\x04 \x01(\tR\x05caPem\x12\x1d\n" +
+	"\n" +
+	"plain_http\x18\x05 \x01(\bR\tplainHttp\x12\x1d\n" +
+	"\n" +
+	"skip_check\x18\x06 \x01(\bR\tskipCheck\"E\n" +
+	"\x13SetRegistryResponse\x12.\n" +
+	"\bregistry\x18\x01 \x01(\v2\x12.argon.v1.RegistryR\bregistry\"S\n" +
+	"\x15ListRegistriesRequest\x12\x1b\n" +
+	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"t\n" +
+	"\x16ListRegistriesResponse\x122\n" +
+	"\n" +
+	"registries\x18\x01 \x03(\v2\x12.argon.v1.RegistryR\n" +
+	"registries\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"+\n" +
+	"\x15RemoveRegistryRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
+	"\x16RemoveRegistryResponse2\x92\n" +
+	"\n" +
 	"\fImageService\x12c\n" +
 	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\x05image\x10\x06\x18\x018\x01@\x03(\x010\x01\x12\\\n" +
@@ -1078,7 +1677,17 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\bSetImage\x12\x19.argon.v1.SetImageRequest\x1a\x1a.argon.v1.SetImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\x05image\x10\a\x18\x018\x01@\x03\x12_\n" +
 	"\vRemoveImage\x12\x1c.argon.v1.RemoveImageRequest\x1a\x1d.argon.v1.RemoveImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05image\x10\b\x18\x018\x01@\x03\x12`\n" +
+	"\x05image\x10\b\x18\x018\x01@\x03\x12[\n" +
+	"\tPullImage\x12\x1a.argon.v1.PullImageRequest\x1a\x1b.argon.v1.PullImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05image\x10\x06\x18\x018\x01@\x030\x01\x12_\n" +
+	"\vPruneImages\x12\x1c.argon.v1.PruneImagesRequest\x1a\x1d.argon.v1.PruneImagesResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05image\x10\b\x18\x018\x01@\x03\x12b\n" +
+	"\vSetRegistry\x12\x1c.argon.v1.SetRegistryRequest\x1a\x1d.argon.v1.SetRegistryResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bregistry\x10\a\x18\x018\x01@\x03\x12k\n" +
+	"\x0eListRegistries\x12\x1f.argon.v1.ListRegistriesRequest\x1a .argon.v1.ListRegistriesResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bregistry\x10\x01\x18\x018\x01@\x01\x12k\n" +
+	"\x0eRemoveRegistry\x12\x1f.argon.v1.RemoveRegistryRequest\x1a .argon.v1.RemoveRegistryResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bregistry\x10\b\x18\x018\x01@\x03\x12`\n" +
 	"\n" +
 	"FetchImage\x12\x1b.argon.v1.FetchImageRequest\x1a\x1c.argon.v1.FetchImageResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\x05image\x10\x03\x18\x03 \x022\x02id0\x01\x12p\n" +
@@ -1099,7 +1708,7 @@ func file_argon_v1_image_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_service_proto_rawDescData
 }
 
-var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_argon_v1_image_service_proto_goTypes = []any{
 	(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
 	(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
@@ -1117,38 +1726,65 @@ var file_argon_v1_image_service_proto_goTypes = []any{
 	(*CheckImageAccessResponse)(nil),  // 13: argon.v1.CheckImageAccessResponse
 	(*CheckXenBootRequest)(nil),       // 14: argon.v1.CheckXenBootRequest
 	(*CheckXenBootResponse)(nil),      // 15: argon.v1.CheckXenBootResponse
-	(*ImportImageRequest_Header)(nil), // 16: argon.v1.ImportImageRequest.Header
-	(*Image)(nil),                     // 17: argon.v1.Image
-	(Architecture)(0),                 // 18: argon.v1.Architecture
+	(*PullImageRequest)(nil),          // 16: argon.v1.PullImageRequest
+	(*PullImageResponse)(nil),         // 17: argon.v1.PullImageResponse
+	(*PruneImagesRequest)(nil),        // 18: argon.v1.PruneImagesRequest
+	(*PruneImagesResponse)(nil),       // 19: argon.v1.PruneImagesResponse
+	(*SetRegistryRequest)(nil),        // 20: argon.v1.SetRegistryRequest
+	(*SetRegistryResponse)(nil),       // 21: argon.v1.SetRegistryResponse
+	(*ListRegistriesRequest)(nil),     // 22: argon.v1.ListRegistriesRequest
+	(*ListRegistriesResponse)(nil),    // 23: argon.v1.ListRegistriesResponse
+	(*RemoveRegistryRequest)(nil),     // 24: argon.v1.RemoveRegistryRequest
+	(*RemoveRegistryResponse)(nil),    // 25: argon.v1.RemoveRegistryResponse
+	(*ImportImageRequest_Header)(nil), // 26: argon.v1.ImportImageRequest.Header
+	(*Image)(nil),                     // 27: argon.v1.Image
+	(PullPolicy)(0),                   // 28: argon.v1.PullPolicy
+	(*Registry)(nil),                  // 29: argon.v1.Registry
+	(Architecture)(0),                 // 30: argon.v1.Architecture
 }
 var file_argon_v1_image_service_proto_depIdxs = []int32{
-	16, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
-	17, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
-	17, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
-	17, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
-	17, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
-	18, // 5: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
-	0,  // 6: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
-	2,  // 7: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
-	4,  // 8: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
-	6,  // 9: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
-	8,  // 10: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
-	10, // 11: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
-	12, // 12: argon.v1.ImageService.CheckImageAccess:input_type -> argon.v1.CheckImageAccessRequest
-	14, // 13: argon.v1.ImageService.CheckXenBoot:input_type -> argon.v1.CheckXenBootRequest
-	1,  // 14: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
-	3,  // 15: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
-	5,  // 16: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
-	7,  // 17: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
-	9,  // 18: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
-	11, // 19: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
-	13, // 20: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
-	15, // 21: argon.v1.ImageService.CheckXenBoot:output_type -> argon.v1.CheckXenBootResponse
-	14, // [14:22] is the sub-list for method output_type
-	6,  // [6:14] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	26, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
+	27, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
+	27, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
+	27, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
+	27, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
+	28, // 5: argon.v1.PullImageRequest.pull:type_name -> argon.v1.PullPolicy
+	27, // 6: argon.v1.PullImageResponse.image:type_name -> argon.v1.Image
+	27, // 7: argon.v1.PruneImagesResponse.images:type_name -> argon.v1.Image
+	29, // 8: argon.v1.SetRegistryResponse.registry:type_name -> argon.v1.Registry
+	29, // 9: argon.v1.ListRegistriesResponse.registries:type_name -> argon.v1.Registry
+	30, // 10: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
+	0,  // 11: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
+	2,  // 12: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
+	4,  // 13: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
+	6,  // 14: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
+	8,  // 15: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
+	16, // 16: argon.v1.ImageService.PullImage:input_type -> argon.v1.PullImageRequest
+	18, // 17: argon.v1.ImageService.PruneImages:input_type -> argon.v1.PruneImagesRequest
+	20, // 18: argon.v1.ImageService.SetRegistry:input_type -> argon.v1.SetRegistryRequest
+	22, // 19: argon.v1.ImageService.ListRegistries:input_type -> argon.v1.ListRegistriesRequest
+	24, // 20: argon.v1.ImageService.RemoveRegistry:input_type -> argon.v1.RemoveRegistryRequest
+	10, // 21: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
+	12, // 22: argon.v1.ImageService.CheckImageAccess:input_type -> argon.v1.CheckImageAccessRequest
+	14, // 23: argon.v1.ImageService.CheckXenBoot:input_type -> argon.v1.CheckXenBootRequest
+	1,  // 24: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
+	3,  // 25: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
+	5,  // 26: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
+	7,  // 27: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
+	9,  // 28: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
+	17, // 29: argon.v1.ImageService.PullImage:output_type -> argon.v1.PullImageResponse
+	19, // 30: argon.v1.ImageService.PruneImages:output_type -> argon.v1.PruneImagesResponse
+	21, // 31: argon.v1.ImageService.SetRegistry:output_type -> argon.v1.SetRegistryResponse
+	23, // 32: argon.v1.ImageService.ListRegistries:output_type -> argon.v1.ListRegistriesResponse
+	25, // 33: argon.v1.ImageService.RemoveRegistry:output_type -> argon.v1.RemoveRegistryResponse
+	11, // 34: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
+	13, // 35: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
+	15, // 36: argon.v1.ImageService.CheckXenBoot:output_type -> argon.v1.CheckXenBootResponse
+	24, // [24:37] is the sub-list for method output_type
+	11, // [11:24] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_service_proto_init() }
@@ -1158,6 +1794,7 @@ func file_argon_v1_image_service_proto_init() {
 	}
 	file_argon_v1_image_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_secret_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_image_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*ImportImageRequest_Header_)(nil),
@@ -1169,7 +1806,7 @@ func file_argon_v1_image_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_image_service_proto_rawDesc), len(file_argon_v1_image_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1102,7 +1102,7 @@ const (
 	MachineState_MACHINE_STATE_PENDING  MachineState = 1
 	MachineState_MACHINE_STATE_STARTING MachineState = 2
 	MachineState_MACHINE_STATE_RUNNING  MachineState = 3
-	// The vCPUs are paused because a disk is stalled or full.
+	// The vCPUs are paused on request, or because a disk is stalled or full.
 	MachineState_MACHINE_STATE_PAUSED   MachineState = 4
 	MachineState_MACHINE_STATE_STOPPING MachineState = 5
 	MachineState_MACHINE_STATE_STOPPED  MachineState = 6
@@ -1309,7 +1309,13 @@ type InstanceOf struct {
 	Result *TaskResult `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
 	// Set if several instances of the app may run at the same time, that is, if the app is not a
 	// singleton.
-	Concurrent    bool `protobuf:"varint,9,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
+	Concurrent bool `protobuf:"varint,9,opt,name=concurrent,proto3" json:"concurrent,omitempty"`
+	// The image of the revision that is about to replace the instance. The instance's server fetches
+	// and unpacks the image, and reports the result in MachineStatus.prepared_image.
+	NextImageId string `protobuf:"bytes,10,opt,name=next_image_id,json=nextImageId,proto3" json:"next_image_id,omitempty"`
+	// When the instance was taken out of load balancing, because it is being replaced or removed. While
+	// this field is set, the app's DNS name omits the instance, and published ports prefer the others.
+	Withdrawn     *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1405,6 +1411,20 @@ func (x *InstanceOf) GetConcurrent() bool {
 		return x.Concurrent
 	}
 	return false
+}
+
+func (x *InstanceOf) GetNextImageId() string {
+	if x != nil {
+		return x.NextImageId
+	}
+	return ""
+}
+
+func (x *InstanceOf) GetWithdrawn() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Withdrawn
+	}
+	return nil
 }
 
 // TaskResult is the outcome of a job's task.
@@ -1524,7 +1544,25 @@ type MachineSpec struct {
 	// The shares that the workload may use. It must have a NIC in the network of each.
 	Shares []*ShareMount `protobuf:"bytes,23,rep,name=shares,proto3" json:"shares,omitempty"`
 	// If set, the hypervisor loads this kernel instead of running a boot loader from a disk.
-	DirectBoot    *DirectBoot `protobuf:"bytes,24,opt,name=direct_boot,json=directBoot,proto3" json:"direct_boot,omitempty"`
+	DirectBoot *DirectBoot `protobuf:"bytes,24,opt,name=direct_boot,json=directBoot,proto3" json:"direct_boot,omitempty"`
+	// The position in the project's start order, from 1 to 10000. Machines that start at the same time
+	// start in ascending order, and a cluster shutdown stops them in descending order. 0 means after
+	// all machines that have a position.
+	StartOrder uint32 `protobuf:"varint,25,opt,name=start_order,json=startOrder,proto3" json:"start_order,omitempty"`
+	// How long later machines wait after this machine has started, in whole seconds. It requires
+	// start_order.
+	StartDelay *durationpb.Duration `protobuf:"bytes,26,opt,name=start_delay,json=startDelay,proto3" json:"start_delay,omitempty"`
+	// The labels that a server must have to run the machine. Apps use AppSpec.server_labels.
+	ServerLabels map[string]string `protobuf:"bytes,27,rep,name=server_labels,json=serverLabels,proto3" json:"server_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The machine is a template, which can be cloned but not started.
+	Template bool `protobuf:"varint,28,opt,name=template,proto3" json:"template,omitempty"`
+	// The host CPUs that the machine is pinned to, in the list format of cpuset(7), such as "4-7,12".
+	// Machines with overlapping sets never share a server.
+	Cpuset string `protobuf:"bytes,29,opt,name=cpuset,proto3" json:"cpuset,omitempty"`
+	// The size of the huge pages that back the machine's memory: 2 MiB or 1 GiB. 0 means normal pages.
+	HugePageBytes uint64 `protobuf:"varint,30,opt,name=huge_page_bytes,json=hugePageBytes,proto3" json:"huge_page_bytes,omitempty"`
+	// The names of device pools. The machine gets one host device for each entry.
+	DevicePools   []string `protobuf:"bytes,31,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1727,6 +1765,55 @@ func (x *MachineSpec) GetDirectBoot() *DirectBoot {
 	return nil
 }
 
+func (x *MachineSpec) GetStartOrder() uint32 {
+	if x != nil {
+		return x.StartOrder
+	}
+	return 0
+}
+
+func (x *MachineSpec) GetStartDelay() *durationpb.Duration {
+	if x != nil {
+		return x.StartDelay
+	}
+	return nil
+}
+
+func (x *MachineSpec) GetServerLabels() map[string]string {
+	if x != nil {
+		return x.ServerLabels
+	}
+	return nil
+}
+
+func (x *MachineSpec) GetTemplate() bool {
+	if x != nil {
+		return x.Template
+	}
+	return false
+}
+
+func (x *MachineSpec) GetCpuset() string {
+	if x != nil {
+		return x.Cpuset
+	}
+	return ""
+}
+
+func (x *MachineSpec) GetHugePageBytes() uint64 {
+	if x != nil {
+		return x.HugePageBytes
+	}
+	return 0
+}
+
+func (x *MachineSpec) GetDevicePools() []string {
+	if x != nil {
+		return x.DevicePools
+	}
+	return nil
+}
+
 // DirectBoot describes a kernel that is stored outside the machine's disks.
 type DirectBoot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1798,8 +1885,11 @@ type ShareMount struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The absolute mount path. A machine mounts the share through cloud-init, so its path can be set
 	// only at creation. For a machine, an empty path grants access without mounting the share.
-	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	ReadOnly      bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Path     string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// For apps only: if the share is empty, seed it with the files that the image has at the mount
+	// path.
+	Seed          bool `protobuf:"varint,4,opt,name=seed,proto3" json:"seed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1851,6 +1941,13 @@ func (x *ShareMount) GetPath() string {
 func (x *ShareMount) GetReadOnly() bool {
 	if x != nil {
 		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *ShareMount) GetSeed() bool {
+	if x != nil {
+		return x.Seed
 	}
 	return false
 }
@@ -2201,6 +2298,8 @@ type Container struct {
 	// The command field holds the executable and its arguments. The arguments field holds arguments
 	// for the image's entrypoint. For an app, the placeholder "{instance}" is replaced by the
 	// instance number. The placeholder works in both fields and in the environment.
+	// As in Docker, a command replaces both the entrypoint and the default arguments of the image. The
+	// command [""] removes only the entrypoint.
 	Command   []string `protobuf:"bytes,2,rep,name=command,proto3" json:"command,omitempty"`
 	Arguments []string `protobuf:"bytes,3,rep,name=arguments,proto3" json:"arguments,omitempty"`
 	// NAME=VALUE.
@@ -2212,7 +2311,8 @@ type Container struct {
 	ReadOnly bool `protobuf:"varint,7,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// The mount of each volume, in the order of the volumes.
 	Mounts []*Mount `protobuf:"bytes,8,rep,name=mounts,proto3" json:"mounts,omitempty"`
-	// The health check. If unset, the container is healthy as soon as it runs.
+	// The health check. If unset, the image's HEALTHCHECK applies. A container without either is
+	// healthy as soon as it runs.
 	Health  *HealthCheck `protobuf:"bytes,9,opt,name=health,proto3" json:"health,omitempty"`
 	Secrets []*SecretRef `protobuf:"bytes,10,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	// The signal, such as SIGHUP, that the instance receives when one of its secret files changes. If
@@ -2239,7 +2339,43 @@ type Container struct {
 	ServerMount *ServerMount `protobuf:"bytes,16,opt,name=server_mount,json=serverMount,proto3" json:"server_mount,omitempty"`
 	// Linux capabilities to add to the default set, such as "SYS_PTRACE". See
 	// HOST_ACCESS_CAPABILITIES.
-	Capabilities  []string `protobuf:"bytes,42,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
+	Capabilities []string `protobuf:"bytes,42,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
+	// Linux capabilities to remove from the default set. "ALL" leaves only the added capabilities.
+	DropCapabilities []string `protobuf:"bytes,60,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
+	// Ignore setuid bits and file capabilities, so that no process can gain privileges.
+	NoNewPrivileges bool `protobuf:"varint,61,opt,name=no_new_privileges,json=noNewPrivileges,proto3" json:"no_new_privileges,omitempty"`
+	// Supplementary groups of the container's processes, by name or number.
+	AdditionalGroups []string `protobuf:"bytes,62,rep,name=additional_groups,json=additionalGroups,proto3" json:"additional_groups,omitempty"`
+	// Run an init process as PID 1 that forwards signals and reaps zombie processes.
+	Init bool `protobuf:"varint,63,opt,name=init,proto3" json:"init,omitempty"`
+	// The signal, such as SIGINT, that stops the container. It defaults to the image's stop signal,
+	// or else SIGTERM.
+	StopSignal string `protobuf:"bytes,64,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
+	// Keep the main process's standard input open, instead of connecting it to /dev/null.
+	StdinOpen bool `protobuf:"varint,65,opt,name=stdin_open,json=stdinOpen,proto3" json:"stdin_open,omitempty"`
+	// The size of /dev/shm, whose content counts towards the memory limit. 0 means half of the memory
+	// limit, and at least 64 MiB.
+	ShmBytes uint64        `protobuf:"varint,66,opt,name=shm_bytes,json=shmBytes,proto3" json:"shm_bytes,omitempty"`
+	Tmpfs    []*TmpfsMount `protobuf:"bytes,67,rep,name=tmpfs,proto3" json:"tmpfs,omitempty"`
+	Ulimits  []*Ulimit     `protobuf:"bytes,68,rep,name=ulimits,proto3" json:"ulimits,omitempty"`
+	// Kernel parameters of the container's network and IPC namespaces, such as net.core.somaxconn.
+	Sysctls map[string]string `protobuf:"bytes,69,rep,name=sysctls,proto3" json:"sysctls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Device nodes of the server that the container may use. Only cluster admins may manage such an app.
+	Devices []*ContainerDevice `protobuf:"bytes,70,rep,name=devices,proto3" json:"devices,omitempty"`
+	// The host name inside the container, which may contain "{instance}". It defaults to the name of
+	// the instance.
+	Hostname string `protobuf:"bytes,71,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	// The domain of the container's fully qualified host name, and its NIS domain name.
+	DomainName string `protobuf:"bytes,72,opt,name=domain_name,json=domainName,proto3" json:"domain_name,omitempty"`
+	// Additional entries for /etc/hosts.
+	ExtraHosts []*HostEntry `protobuf:"bytes,73,rep,name=extra_hosts,json=extraHosts,proto3" json:"extra_hosts,omitempty"`
+	// The IP addresses of up to two name servers for names outside the container's network, listed in
+	// /etc/resolv.conf.
+	DnsServers []string `protobuf:"bytes,74,rep,name=dns_servers,json=dnsServers,proto3" json:"dns_servers,omitempty"`
+	// Additional search domains for /etc/resolv.conf.
+	DnsSearch []string `protobuf:"bytes,75,rep,name=dns_search,json=dnsSearch,proto3" json:"dns_search,omitempty"`
+	// Options for /etc/resolv.conf, such as "ndots:2".
+	DnsOptions    []string `protobuf:"bytes,76,rep,name=dns_options,json=dnsOptions,proto3" json:"dns_options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2407,8 +2543,406 @@ func (x *Container) GetCapabilities() []string {
 	return nil
 }
 
-// SecretRef exposes a secret to an instance, in an environment variable or in a file that only the
-// instance's user can read.
+func (x *Container) GetDropCapabilities() []string {
+	if x != nil {
+		return x.DropCapabilities
+	}
+	return nil
+}
+
+func (x *Container) GetNoNewPrivileges() bool {
+	if x != nil {
+		return x.NoNewPrivileges
+	}
+	return false
+}
+
+func (x *Container) GetAdditionalGroups() []string {
+	if x != nil {
+		return x.AdditionalGroups
+	}
+	return nil
+}
+
+func (x *Container) GetInit() bool {
+	if x != nil {
+		return x.Init
+	}
+	return false
+}
+
+func (x *Container) GetStopSignal() string {
+	if x != nil {
+		return x.StopSignal
+	}
+	return ""
+}
+
+func (x *Container) GetStdinOpen() bool {
+	if x != nil {
+		return x.StdinOpen
+	}
+	return false
+}
+
+func (x *Container) GetShmBytes() uint64 {
+	if x != nil {
+		return x.ShmBytes
+	}
+	return 0
+}
+
+func (x *Container) GetTmpfs() []*TmpfsMount {
+	if x != nil {
+		return x.Tmpfs
+	}
+	return nil
+}
+
+func (x *Container) GetUlimits() []*Ulimit {
+	if x != nil {
+		return x.Ulimits
+	}
+	return nil
+}
+
+func (x *Container) GetSysctls() map[string]string {
+	if x != nil {
+		return x.Sysctls
+	}
+	return nil
+}
+
+func (x *Container) GetDevices() []*ContainerDevice {
+	if x != nil {
+		return x.Devices
+	}
+	return nil
+}
+
+func (x *Container) GetHostname() string {
+	if x != nil {
+		return x.Hostname
+	}
+	return ""
+}
+
+func (x *Container) GetDomainName() string {
+	if x != nil {
+		return x.DomainName
+	}
+	return ""
+}
+
+func (x *Container) GetExtraHosts() []*HostEntry {
+	if x != nil {
+		return x.ExtraHosts
+	}
+	return nil
+}
+
+func (x *Container) GetDnsServers() []string {
+	if x != nil {
+		return x.DnsServers
+	}
+	return nil
+}
+
+func (x *Container) GetDnsSearch() []string {
+	if x != nil {
+		return x.DnsSearch
+	}
+	return nil
+}
+
+func (x *Container) GetDnsOptions() []string {
+	if x != nil {
+		return x.DnsOptions
+	}
+	return nil
+}
+
+// TmpfsMount is a file system in memory. Its content counts towards the container's memory limit.
+type TmpfsMount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The absolute path in the container.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// 0 means that only the memory limit applies.
+	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The permissions of the root directory in octal, such as "0755". The default is the mode of the
+	// image's directory, or "1777" if the image has none.
+	Mode string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
+	// The owner and group of the root directory.
+	Uid uint32 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid uint32 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
+	// Allow the files to be executed.
+	Exec          bool `protobuf:"varint,6,opt,name=exec,proto3" json:"exec,omitempty"`
+	ReadOnly      bool `protobuf:"varint,7,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TmpfsMount) Reset() {
+	*x = TmpfsMount{}
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TmpfsMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TmpfsMount) ProtoMessage() {}
+
+func (x *TmpfsMount) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TmpfsMount.ProtoReflect.Descriptor instead.
+func (*TmpfsMount) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *TmpfsMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *TmpfsMount) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *TmpfsMount) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
+func (x *TmpfsMount) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *TmpfsMount) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *TmpfsMount) GetExec() bool {
+	if x != nil {
+		return x.Exec
+	}
+	return false
+}
+
+func (x *TmpfsMount) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+// Ulimit is a resource limit of a container's processes. See getrlimit(2).
+type Ulimit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The resource as Docker names it, such as "nofile" or "memlock".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// -1 means unlimited. A value that the server cannot grant is lowered to the server's maximum,
+	// with a warning in the container's log.
+	Soft          int64 `protobuf:"varint,2,opt,name=soft,proto3" json:"soft,omitempty"`
+	Hard          int64 `protobuf:"varint,3,opt,name=hard,proto3" json:"hard,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ulimit) Reset() {
+	*x = Ulimit{}
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ulimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ulimit) ProtoMessage() {}
+
+func (x *Ulimit) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ulimit.ProtoReflect.Descriptor instead.
+func (*Ulimit) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Ulimit) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Ulimit) GetSoft() int64 {
+	if x != nil {
+		return x.Soft
+	}
+	return 0
+}
+
+func (x *Ulimit) GetHard() int64 {
+	if x != nil {
+		return x.Hard
+	}
+	return 0
+}
+
+// ContainerDevice makes a device node of the server, or a directory of them, available in a container.
+type ContainerDevice struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The path on the server, under /dev.
+	HostPath string `protobuf:"bytes,1,opt,name=host_path,json=hostPath,proto3" json:"host_path,omitempty"`
+	// The path in the container, under /dev. It defaults to host_path.
+	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	ReadOnly      bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerDevice) Reset() {
+	*x = ContainerDevice{}
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerDevice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerDevice) ProtoMessage() {}
+
+func (x *ContainerDevice) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerDevice.ProtoReflect.Descriptor instead.
+func (*ContainerDevice) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ContainerDevice) GetHostPath() string {
+	if x != nil {
+		return x.HostPath
+	}
+	return ""
+}
+
+func (x *ContainerDevice) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ContainerDevice) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+// HostEntry is a line of a container's /etc/hosts.
+type HostEntry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// An IP address, or "host-gateway" for the gateway of the container's first network.
+	Address       string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostEntry) Reset() {
+	*x = HostEntry{}
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostEntry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostEntry) ProtoMessage() {}
+
+func (x *HostEntry) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostEntry.ProtoReflect.Descriptor instead.
+func (*HostEntry) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *HostEntry) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *HostEntry) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+// SecretRef exposes a secret to an instance, in an environment variable or in a read-only file.
 type SecretRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The secret's name.
@@ -2418,14 +2952,19 @@ type SecretRef struct {
 	Path     string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
 	// The version of the secret in use. Leave it unset in requests. 0 means the version that is current
 	// when the machine starts.
-	Version       uint32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint32 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	// The owner and group of the file. They default to those of the container's user.
+	Uid *uint32 `protobuf:"varint,10,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid *uint32 `protobuf:"varint,11,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	// The permissions of the file in octal. The default is "0444", as in Docker.
+	Mode          string `protobuf:"bytes,12,opt,name=mode,proto3" json:"mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2976,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2989,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SecretRef) GetName() string {
@@ -2481,19 +3020,44 @@ func (x *SecretRef) GetVersion() uint32 {
 	return 0
 }
 
+func (x *SecretRef) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+func (x *SecretRef) GetGid() uint32 {
+	if x != nil && x.Gid != nil {
+		return *x.Gid
+	}
+	return 0
+}
+
+func (x *SecretRef) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
 type Mount struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Path     string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
 	ReadOnly bool                   `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// The file system to create if the volume has none. Empty means ext4.
-	FileSystem    string `protobuf:"bytes,3,opt,name=file_system,json=fileSystem,proto3" json:"file_system,omitempty"`
+	FileSystem string `protobuf:"bytes,3,opt,name=file_system,json=fileSystem,proto3" json:"file_system,omitempty"`
+	// See AppVolume.no_copy.
+	NoCopy bool `protobuf:"varint,4,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
+	// See AppVolume.sub_path.
+	SubPath       string `protobuf:"bytes,5,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2505,7 +3069,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2518,7 +3082,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Mount) GetPath() string {
@@ -2542,23 +3106,53 @@ func (x *Mount) GetFileSystem() string {
 	return ""
 }
 
+func (x *Mount) GetNoCopy() bool {
+	if x != nil {
+		return x.NoCopy
+	}
+	return false
+}
+
+func (x *Mount) GetSubPath() string {
+	if x != nil {
+		return x.SubPath
+	}
+	return ""
+}
+
 // HealthCheck is a probe that runs periodically against an instance.
 type HealthCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of: an HTTP path that must return a status from 200 to 399, a port that must be open, or a
-	// command in the container that must exit with 0.
+	// At most one of: an HTTP path that must return a status from 200 to 399, a port that must be
+	// open, or a command in the container that must exit with 0. The command runs without a shell. If
+	// none is set, the image's HEALTHCHECK supplies the command and the defaults of the other fields.
 	HttpPath string   `protobuf:"bytes,1,opt,name=http_path,json=httpPath,proto3" json:"http_path,omitempty"`
 	Port     uint32   `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	Command  []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
-	// The probe interval, in whole seconds. Defaults to 5 s.
-	Interval      *durationpb.Duration `protobuf:"bytes,4,opt,name=interval,proto3" json:"interval,omitempty"`
+	// The time between probes. Defaults to 5 s, or to 30 s for an image's HEALTHCHECK.
+	Interval *durationpb.Duration `protobuf:"bytes,4,opt,name=interval,proto3" json:"interval,omitempty"`
+	// The time limit of one probe. Defaults to 5 s or the interval, whichever is longer, or to 30 s for
+	// an image's HEALTHCHECK.
+	Timeout *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	// The number of consecutive failed probes that make a healthy instance unhealthy. 0 means 3.
+	Retries uint32 `protobuf:"varint,6,opt,name=retries,proto3" json:"retries,omitempty"`
+	// How long after the start failed probes are expected, and are not reported. The first successful
+	// probe ends the period. Defaults to 10 s.
+	StartPeriod *durationpb.Duration `protobuf:"bytes,7,opt,name=start_period,json=startPeriod,proto3" json:"start_period,omitempty"`
+	// The time between probes during the start period. By default it grows from 200 ms to 5 s.
+	StartInterval *durationpb.Duration `protobuf:"bytes,8,opt,name=start_interval,json=startInterval,proto3" json:"start_interval,omitempty"`
+	// Run no health check, even if the image has one. No other field may be set.
+	Disabled bool `protobuf:"varint,9,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	// Keep an unhealthy instance running. By default, an instance that has been healthy is restarted
+	// when it becomes unhealthy.
+	NoRestart     bool `protobuf:"varint,10,opt,name=no_restart,json=noRestart,proto3" json:"no_restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +3164,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +3177,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HealthCheck) GetHttpPath() string {
@@ -2614,6 +3208,48 @@ func (x *HealthCheck) GetInterval() *durationpb.Duration {
 	return nil
 }
 
+func (x *HealthCheck) GetTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.Timeout
+	}
+	return nil
+}
+
+func (x *HealthCheck) GetRetries() uint32 {
+	if x != nil {
+		return x.Retries
+	}
+	return 0
+}
+
+func (x *HealthCheck) GetStartPeriod() *durationpb.Duration {
+	if x != nil {
+		return x.StartPeriod
+	}
+	return nil
+}
+
+func (x *HealthCheck) GetStartInterval() *durationpb.Duration {
+	if x != nil {
+		return x.StartInterval
+	}
+	return nil
+}
+
+func (x *HealthCheck) GetDisabled() bool {
+	if x != nil {
+		return x.Disabled
+	}
+	return false
+}
+
+func (x *HealthCheck) GetNoRestart() bool {
+	if x != nil {
+		return x.NoRestart
+	}
+	return false
+}
+
 // Limits restricts a machine's use of its server's resources. 0 means no limit.
 type Limits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2633,7 +3269,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +3281,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +3294,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Limits) GetCpuPercent() uint32 {
@@ -2701,14 +3337,20 @@ type PublishedPort struct {
 	ClusterPort uint32                 `protobuf:"varint,1,opt,name=cluster_port,json=clusterPort,proto3" json:"cluster_port,omitempty"`
 	GuestPort   uint32                 `protobuf:"varint,2,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
 	// Both ports are UDP rather than TCP.
-	Udp           bool `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Udp bool `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
+	// The IP address to listen on, such as "127.0.0.1". Only servers that have the address open the
+	// port. Empty means every address, "0.0.0.0" every IPv4 address, and "::" every IPv6 address.
+	Address string `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
+	// The workload sees the client's IP address instead of the gateway's. The first NIC must be in an
+	// overlay network.
+	PreserveClientIp bool `protobuf:"varint,5,opt,name=preserve_client_ip,json=preserveClientIp,proto3" json:"preserve_client_ip,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PublishedPort) Reset() {
 	*x = PublishedPort{}
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2720,7 +3362,7 @@ func (x *PublishedPort) String() string {
 func (*PublishedPort) ProtoMessage() {}
 
 func (x *PublishedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2733,7 +3375,7 @@ func (x *PublishedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishedPort.ProtoReflect.Descriptor instead.
 func (*PublishedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PublishedPort) GetClusterPort() uint32 {
@@ -2757,6 +3399,20 @@ func (x *PublishedPort) GetUdp() bool {
 	return false
 }
 
+func (x *PublishedPort) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *PublishedPort) GetPreserveClientIp() bool {
+	if x != nil {
+		return x.PreserveClientIp
+	}
+	return false
+}
+
 // NetworkInterface is a NIC of a machine. It keeps its MAC and IP addresses for the machine's
 // lifetime, on any server.
 type NetworkInterface struct {
@@ -2769,14 +3425,30 @@ type NetworkInterface struct {
 	NetworkId string `protobuf:"bytes,2,opt,name=network_id,json=networkId,proto3" json:"network_id,omitempty"`
 	// The IP addresses, one from each of the network's subnets. Addresses that a request omits are
 	// allocated automatically.
-	Addresses     []string `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses []string `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// Additional DNS names, which only members of this overlay network can resolve. A name may contain
+	// underscores and dots. It resolves to all running workloads that have the alias.
+	Aliases []string `protobuf:"bytes,4,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// Additional source addresses or subnets that the NIC may use, such as a VRRP virtual IP. Several
+	// NICs may list the same address.
+	AllowedIps []string `protobuf:"bytes,5,rep,name=allowed_ips,json=allowedIps,proto3" json:"allowed_ips,omitempty"`
+	// Additional source MAC addresses that the NIC may use.
+	AllowedMacs []string `protobuf:"bytes,6,rep,name=allowed_macs,json=allowedMacs,proto3" json:"allowed_macs,omitempty"`
+	// The NIC may use any source address, and may act as a DHCP server or an IPv6 router.
+	NoAntiSpoofing bool `protobuf:"varint,7,opt,name=no_anti_spoofing,json=noAntiSpoofing,proto3" json:"no_anti_spoofing,omitempty"`
+	// The VLAN IDs that the NIC may send and receive as tagged frames, in addition to untagged frames.
+	// The network must be a bridged network without a VLAN ID.
+	TrunkVlans []uint32 `protobuf:"varint,8,rep,packed,name=trunk_vlans,json=trunkVlans,proto3" json:"trunk_vlans,omitempty"`
+	// For an app: DNS also returns the IPv6 addresses of its instances. By default, it does so only in
+	// a network without IPv4, because many images do not listen on IPv6.
+	DnsIpv6       bool `protobuf:"varint,9,opt,name=dns_ipv6,json=dnsIpv6,proto3" json:"dns_ipv6,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +3460,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +3473,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *NetworkInterface) GetMac() string {
@@ -2823,6 +3495,48 @@ func (x *NetworkInterface) GetAddresses() []string {
 		return x.Addresses
 	}
 	return nil
+}
+
+func (x *NetworkInterface) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *NetworkInterface) GetAllowedIps() []string {
+	if x != nil {
+		return x.AllowedIps
+	}
+	return nil
+}
+
+func (x *NetworkInterface) GetAllowedMacs() []string {
+	if x != nil {
+		return x.AllowedMacs
+	}
+	return nil
+}
+
+func (x *NetworkInterface) GetNoAntiSpoofing() bool {
+	if x != nil {
+		return x.NoAntiSpoofing
+	}
+	return false
+}
+
+func (x *NetworkInterface) GetTrunkVlans() []uint32 {
+	if x != nil {
+		return x.TrunkVlans
+	}
+	return nil
+}
+
+func (x *NetworkInterface) GetDnsIpv6() bool {
+	if x != nil {
+		return x.DnsIpv6
+	}
+	return false
 }
 
 // CloudInit is the data that cloud-init reads in the guest (NoCloud). It is stored in full, so that
@@ -2848,7 +3562,7 @@ type CloudInit struct {
 
 func (x *CloudInit) Reset() {
 	*x = CloudInit{}
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +3574,7 @@ func (x *CloudInit) String() string {
 func (*CloudInit) ProtoMessage() {}
 
 func (x *CloudInit) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +3587,7 @@ func (x *CloudInit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloudInit.ProtoReflect.Descriptor instead.
 func (*CloudInit) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CloudInit) GetRevision() uint32 {
@@ -2943,14 +3657,16 @@ type MachineRun struct {
 	// has no such device.
 	GenerationId string `protobuf:"bytes,6,opt,name=generation_id,json=generationId,proto3" json:"generation_id,omitempty"`
 	// The boot device for the next start only.
-	BootOnce      BootFrom `protobuf:"varint,7,opt,name=boot_once,json=bootOnce,proto3,enum=argon.v1.BootFrom" json:"boot_once,omitempty"`
+	BootOnce BootFrom `protobuf:"varint,7,opt,name=boot_once,json=bootOnce,proto3,enum=argon.v1.BootFrom" json:"boot_once,omitempty"`
+	// The guest's vCPUs are paused on request. The flag is cleared when a new guest starts.
+	Paused        bool `protobuf:"varint,8,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MachineRun) Reset() {
 	*x = MachineRun{}
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2962,7 +3678,7 @@ func (x *MachineRun) String() string {
 func (*MachineRun) ProtoMessage() {}
 
 func (x *MachineRun) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2975,7 +3691,7 @@ func (x *MachineRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineRun.ProtoReflect.Descriptor instead.
 func (*MachineRun) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MachineRun) GetDesired() DesiredState {
@@ -3027,6 +3743,13 @@ func (x *MachineRun) GetBootOnce() BootFrom {
 	return BootFrom_BOOT_FROM_UNSPECIFIED
 }
 
+func (x *MachineRun) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
 // Resume requests that a machine resume from a checkpoint instead of booting. The request is
 // cleared just before the guest's vCPUs start.
 type Resume struct {
@@ -3045,7 +3768,7 @@ type Resume struct {
 
 func (x *Resume) Reset() {
 	*x = Resume{}
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3780,7 @@ func (x *Resume) String() string {
 func (*Resume) ProtoMessage() {}
 
 func (x *Resume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3793,7 @@ func (x *Resume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resume.ProtoReflect.Descriptor instead.
 func (*Resume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Resume) GetCheckpointId() string {
@@ -3134,13 +3857,16 @@ type Assignment struct {
 	// The server from which a machine with volumes has failed over, until the new guest starts. The
 	// former guest may keep running there until the new server has taken over a volume.
 	FormerServerId string `protobuf:"bytes,11,opt,name=former_server_id,json=formerServerId,proto3" json:"former_server_id,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The server's devices that are allocated to the machine, in the order of
+	// MachineSpec.device_pools.
+	Devices       []*HostDevice `protobuf:"bytes,12,rep,name=devices,proto3" json:"devices,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3152,7 +3878,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3165,7 +3891,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Assignment) GetServerId() string {
@@ -3245,6 +3971,13 @@ func (x *Assignment) GetFormerServerId() string {
 	return ""
 }
 
+func (x *Assignment) GetDevices() []*HostDevice {
+	if x != nil {
+		return x.Devices
+	}
+	return nil
+}
+
 // Hardware is the current virtual hardware of a guest.
 type Hardware struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -3281,7 +4014,7 @@ type Hardware struct {
 
 func (x *Hardware) Reset() {
 	*x = Hardware{}
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +4026,7 @@ func (x *Hardware) String() string {
 func (*Hardware) ProtoMessage() {}
 
 func (x *Hardware) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +4039,7 @@ func (x *Hardware) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hardware.ProtoReflect.Descriptor instead.
 func (*Hardware) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Hardware) GetCpus() uint32 {
@@ -3419,7 +4152,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3431,7 +4164,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3444,7 +4177,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Device) GetId() string {
@@ -3480,7 +4213,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3492,7 +4225,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3505,7 +4238,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Move) GetFromServerId() string {
@@ -3567,7 +4300,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3579,7 +4312,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3592,7 +4325,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Migration) GetId() string {
@@ -3669,7 +4402,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +4414,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +4427,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MigrationProgress) GetTransferredBytes() uint64 {
@@ -3768,7 +4501,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +4513,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +4526,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MigrationReport) GetId() string {
@@ -3909,14 +4642,20 @@ type MachineStatus struct {
 	// The size of each disk as it was last announced to the running guest.
 	DiskSizes []*DiskSize `protobuf:"bytes,20,rep,name=disk_sizes,json=diskSizes,proto3" json:"disk_sizes,omitempty"`
 	// Set while the machine is pending on a lost server, which may still have its frozen guest.
-	BeforeLoss    *ReportedState `protobuf:"bytes,21,opt,name=before_loss,json=beforeLoss,proto3" json:"before_loss,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BeforeLoss *ReportedState `protobuf:"bytes,21,opt,name=before_loss,json=beforeLoss,proto3" json:"before_loss,omitempty"`
+	// The result of preparing InstanceOf.next_image_id. Unset until there is a result.
+	PreparedImage *PreparedImage `protobuf:"bytes,22,opt,name=prepared_image,json=preparedImage,proto3" json:"prepared_image,omitempty"`
+	// Why the guest last exited unexpectedly under the current assignment, such as a failed health check.
+	LastFailure string `protobuf:"bytes,23,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
+	// The machine is waiting for a machine that is earlier in the start order.
+	AwaitsStartOrder bool `protobuf:"varint,24,opt,name=awaits_start_order,json=awaitsStartOrder,proto3" json:"awaits_start_order,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *MachineStatus) Reset() {
 	*x = MachineStatus{}
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3928,7 +4667,7 @@ func (x *MachineStatus) String() string {
 func (*MachineStatus) ProtoMessage() {}
 
 func (x *MachineStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3941,7 +4680,7 @@ func (x *MachineStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineStatus.ProtoReflect.Descriptor instead.
 func (*MachineStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MachineStatus) GetState() MachineState {
@@ -4042,6 +4781,81 @@ func (x *MachineStatus) GetBeforeLoss() *ReportedState {
 	return nil
 }
 
+func (x *MachineStatus) GetPreparedImage() *PreparedImage {
+	if x != nil {
+		return x.PreparedImage
+	}
+	return nil
+}
+
+func (x *MachineStatus) GetLastFailure() string {
+	if x != nil {
+		return x.LastFailure
+	}
+	return ""
+}
+
+func (x *MachineStatus) GetAwaitsStartOrder() bool {
+	if x != nil {
+		return x.AwaitsStartOrder
+	}
+	return false
+}
+
+// PreparedImage is the result of unpacking an image ahead of an app update.
+type PreparedImage struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	ImageId string                 `protobuf:"bytes,1,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
+	// Why the last attempt failed; empty on success. The server retries.
+	Error         string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PreparedImage) Reset() {
+	*x = PreparedImage{}
+	mi := &file_argon_v1_machine_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PreparedImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PreparedImage) ProtoMessage() {}
+
+func (x *PreparedImage) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PreparedImage.ProtoReflect.Descriptor instead.
+func (*PreparedImage) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *PreparedImage) GetImageId() string {
+	if x != nil {
+		return x.ImageId
+	}
+	return ""
+}
+
+func (x *PreparedImage) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // ReportedState is the state that a server last reported for a machine.
 type ReportedState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4055,7 +4869,7 @@ type ReportedState struct {
 
 func (x *ReportedState) Reset() {
 	*x = ReportedState{}
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4067,7 +4881,7 @@ func (x *ReportedState) String() string {
 func (*ReportedState) ProtoMessage() {}
 
 func (x *ReportedState) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4080,7 +4894,7 @@ func (x *ReportedState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportedState.ProtoReflect.Descriptor instead.
 func (*ReportedState) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ReportedState) GetState() MachineState {
@@ -4117,7 +4931,7 @@ type DiskSize struct {
 
 func (x *DiskSize) Reset() {
 	*x = DiskSize{}
-	mi := &file_argon_v1_machine_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4943,7 @@ func (x *DiskSize) String() string {
 func (*DiskSize) ProtoMessage() {}
 
 func (x *DiskSize) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4956,7 @@ func (x *DiskSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskSize.ProtoReflect.Descriptor instead.
 func (*DiskSize) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DiskSize) GetVolumeId() string {
@@ -4178,7 +4992,7 @@ type GuestInfo struct {
 
 func (x *GuestInfo) Reset() {
 	*x = GuestInfo{}
-	mi := &file_argon_v1_machine_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +5004,7 @@ func (x *GuestInfo) String() string {
 func (*GuestInfo) ProtoMessage() {}
 
 func (x *GuestInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +5017,7 @@ func (x *GuestInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestInfo.ProtoReflect.Descriptor instead.
 func (*GuestInfo) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GuestInfo) GetHostname() string {
@@ -4247,7 +5061,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04kind\x18\b \x01(\x0e2\x16.argon.v1.WorkloadKindR\x04kind\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\t \x01(\bR\n" +
-	"restricted\"\x82\x02\n" +
+	"restricted\"\xe0\x02\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -4260,12 +5074,15 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x06result\x18\b \x01(\v2\x14.argon.v1.TaskResultR\x06result\x12\x1e\n" +
 	"\n" +
 	"concurrent\x18\t \x01(\bR\n" +
-	"concurrent\"r\n" +
+	"concurrent\x12\"\n" +
+	"\rnext_image_id\x18\n" +
+	" \x01(\tR\vnextImageId\x128\n" +
+	"\twithdrawn\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\twithdrawn\"r\n" +
 	"\n" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xcb\b\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xb6\v\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -4295,17 +5112,30 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bboot_url\x18\x16 \x01(\tR\abootUrl\x12,\n" +
 	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountR\x06shares\x125\n" +
 	"\vdirect_boot\x18\x18 \x01(\v2\x14.argon.v1.DirectBootR\n" +
-	"directBoot\"_\n" +
+	"directBoot\x12\x1f\n" +
+	"\vstart_order\x18\x19 \x01(\rR\n" +
+	"startOrder\x12:\n" +
+	"\vstart_delay\x18\x1a \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"startDelay\x12L\n" +
+	"\rserver_labels\x18\x1b \x03(\v2'.argon.v1.MachineSpec.ServerLabelsEntryR\fserverLabels\x12\x1a\n" +
+	"\btemplate\x18\x1c \x01(\bR\btemplate\x12\x16\n" +
+	"\x06cpuset\x18\x1d \x01(\tR\x06cpuset\x12&\n" +
+	"\x0fhuge_page_bytes\x18\x1e \x01(\x04R\rhugePageBytes\x12!\n" +
+	"\fdevice_pools\x18\x1f \x03(\tR\vdevicePools\x1a?\n" +
+	"\x11ServerLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"_\n" +
 	"\n" +
 	"DirectBoot\x12\x16\n" +
 	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x16\n" +
 	"\x06initrd\x18\x02 \x01(\tR\x06initrd\x12!\n" +
-	"\fcommand_line\x18\x03 \x01(\tR\vcommandLine\"Q\n" +
+	"\fcommand_line\x18\x03 \x01(\tR\vcommandLine\"e\n" +
 	"\n" +
 	"ShareMount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\">\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x12\n" +
+	"\x04seed\x18\x04 \x01(\bR\x04seed\">\n" +
 	"\vServerMount\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\"w\n" +
@@ -4337,7 +5167,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"hypervisor\x18\x0e \x01(\x0e2\x14.argon.v1.HypervisorR\n" +
 	"hypervisor\x12,\n" +
-	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\"\xad\x05\n" +
+	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\"\xfd\n" +
+	"\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
@@ -4359,22 +5190,86 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x03bus\x18\x0e \x01(\bR\x03bus\x12-\n" +
 	"\x06export\x18\x0f \x01(\v2\x15.argon.v1.ShareExportR\x06export\x128\n" +
 	"\fserver_mount\x18\x10 \x01(\v2\x15.argon.v1.ServerMountR\vserverMount\x12\"\n" +
-	"\fcapabilities\x18* \x03(\tR\fcapabilities\"i\n" +
+	"\fcapabilities\x18* \x03(\tR\fcapabilities\x12+\n" +
+	"\x11drop_capabilities\x18< \x03(\tR\x10dropCapabilities\x12*\n" +
+	"\x11no_new_privileges\x18= \x01(\bR\x0fnoNewPrivileges\x12+\n" +
+	"\x11additional_groups\x18> \x03(\tR\x10additionalGroups\x12\x12\n" +
+	"\x04init\x18? \x01(\bR\x04init\x12\x1f\n" +
+	"\vstop_signal\x18@ \x01(\tR\n" +
+	"stopSignal\x12\x1d\n" +
+	"\n" +
+	"stdin_open\x18A \x01(\bR\tstdinOpen\x12\x1b\n" +
+	"\tshm_bytes\x18B \x01(\x04R\bshmBytes\x12*\n" +
+	"\x05tmpfs\x18C \x03(\v2\x14.argon.v1.TmpfsMountR\x05tmpfs\x12*\n" +
+	"\aulimits\x18D \x03(\v2\x10.argon.v1.UlimitR\aulimits\x12:\n" +
+	"\asysctls\x18E \x03(\v2 .argon.v1.Container.SysctlsEntryR\asysctls\x123\n" +
+	"\adevices\x18F \x03(\v2\x19.argon.v1.ContainerDeviceR\adevices\x12\x1a\n" +
+	"\bhostname\x18G \x01(\tR\bhostname\x12\x1f\n" +
+	"\vdomain_name\x18H \x01(\tR\n" +
+	"domainName\x124\n" +
+	"\vextra_hosts\x18I \x03(\v2\x13.argon.v1.HostEntryR\n" +
+	"extraHosts\x12\x1f\n" +
+	"\vdns_servers\x18J \x03(\tR\n" +
+	"dnsServers\x12\x1d\n" +
+	"\n" +
+	"dns_search\x18K \x03(\tR\tdnsSearch\x12\x1f\n" +
+	"\vdns_options\x18L \x03(\tR\n" +
+	"dnsOptions\x1a:\n" +
+	"\fSysctlsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x01\n" +
+	"\n" +
+	"TmpfsMount\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x12\n" +
+	"\x04mode\x18\x03 \x01(\tR\x04mode\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03gid\x18\x05 \x01(\rR\x03gid\x12\x12\n" +
+	"\x04exec\x18\x06 \x01(\bR\x04exec\x12\x1b\n" +
+	"\tread_only\x18\a \x01(\bR\breadOnly\"D\n" +
+	"\x06Ulimit\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04soft\x18\x02 \x01(\x03R\x04soft\x12\x12\n" +
+	"\x04hard\x18\x03 \x01(\x03R\x04hard\"_\n" +
+	"\x0fContainerDevice\x12\x1b\n" +
+	"\thost_path\x18\x01 \x01(\tR\bhostPath\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\"9\n" +
+	"\tHostEntry\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xbb\x01\n" +
 	"\tSecretRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bvariable\x18\x02 \x01(\tR\bvariable\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\rR\aversion\"Y\n" +
+	"\aversion\x18\x04 \x01(\rR\aversion\x12\x15\n" +
+	"\x03uid\x18\n" +
+	" \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
+	"\x03gid\x18\v \x01(\rH\x01R\x03gid\x88\x01\x01\x12\x12\n" +
+	"\x04mode\x18\f \x01(\tR\x04modeB\x06\n" +
+	"\x04_uidB\x06\n" +
+	"\x04_gid\"\x8d\x01\n" +
 	"\x05Mount\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x1f\n" +
 	"\vfile_system\x18\x03 \x01(\tR\n" +
-	"fileSystem\"\x8f\x01\n" +
+	"fileSystem\x12\x17\n" +
+	"\ano_copy\x18\x04 \x01(\bR\x06noCopy\x12\x19\n" +
+	"\bsub_path\x18\x05 \x01(\tR\asubPath\"\x99\x03\n" +
 	"\vHealthCheck\x12\x1b\n" +
 	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
 	"\acommand\x18\x03 \x03(\tR\acommand\x125\n" +
-	"\binterval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\binterval\"\xd1\x01\n" +
+	"\binterval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\binterval\x123\n" +
+	"\atimeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x18\n" +
+	"\aretries\x18\x06 \x01(\rR\aretries\x12<\n" +
+	"\fstart_period\x18\a \x01(\v2\x19.google.protobuf.DurationR\vstartPeriod\x12@\n" +
+	"\x0estart_interval\x18\b \x01(\v2\x19.google.protobuf.DurationR\rstartInterval\x12\x1a\n" +
+	"\bdisabled\x18\t \x01(\bR\bdisabled\x12\x1d\n" +
+	"\n" +
+	"no_restart\x18\n" +
+	" \x01(\bR\tnoRestart\"\xd1\x01\n" +
 	"\x06Limits\x12\x1f\n" +
 	"\vcpu_percent\x18\x01 \x01(\rR\n" +
 	"cpuPercent\x12\x1d\n" +
@@ -4382,17 +5277,27 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"cpu_weight\x18\x02 \x01(\rR\tcpuWeight\x12\x1b\n" +
 	"\tdisk_iops\x18\x03 \x01(\x04R\bdiskIops\x121\n" +
 	"\x15disk_bytes_per_second\x18\x04 \x01(\x04R\x12diskBytesPerSecond\x127\n" +
-	"\x18network_bytes_per_second\x18\x05 \x01(\x04R\x15networkBytesPerSecond\"c\n" +
+	"\x18network_bytes_per_second\x18\x05 \x01(\x04R\x15networkBytesPerSecond\"\xab\x01\n" +
 	"\rPublishedPort\x12!\n" +
 	"\fcluster_port\x18\x01 \x01(\rR\vclusterPort\x12\x1d\n" +
 	"\n" +
 	"guest_port\x18\x02 \x01(\rR\tguestPort\x12\x10\n" +
-	"\x03udp\x18\x03 \x01(\bR\x03udp\"a\n" +
+	"\x03udp\x18\x03 \x01(\bR\x03udp\x12\x18\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\x12,\n" +
+	"\x12preserve_client_ip\x18\x05 \x01(\bR\x10preserveClientIp\"\xa5\x02\n" +
 	"\x10NetworkInterface\x12\x10\n" +
 	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x1d\n" +
 	"\n" +
 	"network_id\x18\x02 \x01(\tR\tnetworkId\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xf7\x01\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\x12\x18\n" +
+	"\aaliases\x18\x04 \x03(\tR\aaliases\x12\x1f\n" +
+	"\vallowed_ips\x18\x05 \x03(\tR\n" +
+	"allowedIps\x12!\n" +
+	"\fallowed_macs\x18\x06 \x03(\tR\vallowedMacs\x12(\n" +
+	"\x10no_anti_spoofing\x18\a \x01(\bR\x0enoAntiSpoofing\x12\x1f\n" +
+	"\vtrunk_vlans\x18\b \x03(\rR\n" +
+	"trunkVlans\x12\x19\n" +
+	"\bdns_ipv6\x18\t \x01(\bR\adnsIpv6\"\xf7\x01\n" +
 	"\tCloudInit\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1e\n" +
@@ -4401,7 +5306,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tuser_data\x18\x05 \x01(\fB\x03\x80\x01\x01R\buserData\x12*\n" +
 	"\x0enetwork_config\x18\x06 \x01(\fB\x03\x80\x01\x01R\rnetworkConfig\x12\"\n" +
 	"\n" +
-	"content_id\x18\a \x01(\tB\x03\x80\x01\x01R\tcontentId\"\x96\x02\n" +
+	"content_id\x18\a \x01(\tB\x03\x80\x01\x01R\tcontentId\"\xae\x02\n" +
 	"\n" +
 	"MachineRun\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12\x1d\n" +
@@ -4411,12 +5316,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bstart_on\x18\x04 \x01(\tR\astartOn\x12\x1c\n" +
 	"\tdetaching\x18\x05 \x03(\tR\tdetaching\x12#\n" +
 	"\rgeneration_id\x18\x06 \x01(\tR\fgenerationId\x12/\n" +
-	"\tboot_once\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\"\x8e\x01\n" +
+	"\tboot_once\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\x12\x16\n" +
+	"\x06paused\x18\b \x01(\bR\x06paused\"\x8e\x01\n" +
 	"\x06Resume\x12#\n" +
 	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x1a\n" +
 	"\bverified\x18\x02 \x01(\bR\bverified\x12&\n" +
 	"\x0fboot_on_failure\x18\x03 \x01(\bR\rbootOnFailure\x12\x1b\n" +
-	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xe1\x03\n" +
+	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\x91\x04\n" +
 	"\n" +
 	"Assignment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x14\n" +
@@ -4431,7 +5337,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\rlast_balanced\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\flastBalanced\x12\x1a\n" +
 	"\bunfenced\x18\n" +
 	" \x01(\bR\bunfenced\x12(\n" +
-	"\x10former_server_id\x18\v \x01(\tR\x0eformerServerId\"\xf4\x03\n" +
+	"\x10former_server_id\x18\v \x01(\tR\x0eformerServerId\x12.\n" +
+	"\adevices\x18\f \x03(\v2\x14.argon.v1.HostDeviceR\adevices\"\xf4\x03\n" +
 	"\bHardware\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x12\n" +
@@ -4490,7 +5397,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\aresumed\x12\x1c\n" +
 	"\tcancelled\x18\v \x01(\bR\tcancelled\x12;\n" +
 	"\vdrain_since\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"drainSince\"\xb3\x04\n" +
+	"drainSince\"\xc4\x05\n" +
 	"\rMachineStatus\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x14\n" +
@@ -4508,7 +5415,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"disk_sizes\x18\x14 \x03(\v2\x12.argon.v1.DiskSizeR\tdiskSizes\x128\n" +
 	"\vbefore_loss\x18\x15 \x01(\v2\x17.argon.v1.ReportedStateR\n" +
-	"beforeLoss\"\x8d\x01\n" +
+	"beforeLoss\x12>\n" +
+	"\x0eprepared_image\x18\x16 \x01(\v2\x17.argon.v1.PreparedImageR\rpreparedImage\x12!\n" +
+	"\flast_failure\x18\x17 \x01(\tR\vlastFailure\x12,\n" +
+	"\x12awaits_start_order\x18\x18 \x01(\bR\x10awaitsStartOrder\"@\n" +
+	"\rPreparedImage\x12\x19\n" +
+	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\x8d\x01\n" +
 	"\rReportedState\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1c\n" +
@@ -4648,7 +5561,7 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 21)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
 	(Hypervisor)(0),               // 1: argon.v1.Hypervisor
@@ -4682,117 +5595,138 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(*ShareGrant)(nil),            // 29: argon.v1.ShareGrant
 	(*Model)(nil),                 // 30: argon.v1.Model
 	(*Container)(nil),             // 31: argon.v1.Container
-	(*SecretRef)(nil),             // 32: argon.v1.SecretRef
-	(*Mount)(nil),                 // 33: argon.v1.Mount
-	(*HealthCheck)(nil),           // 34: argon.v1.HealthCheck
-	(*Limits)(nil),                // 35: argon.v1.Limits
-	(*PublishedPort)(nil),         // 36: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 37: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 38: argon.v1.CloudInit
-	(*MachineRun)(nil),            // 39: argon.v1.MachineRun
-	(*Resume)(nil),                // 40: argon.v1.Resume
-	(*Assignment)(nil),            // 41: argon.v1.Assignment
-	(*Hardware)(nil),              // 42: argon.v1.Hardware
-	(*Device)(nil),                // 43: argon.v1.Device
-	(*Move)(nil),                  // 44: argon.v1.Move
-	(*Migration)(nil),             // 45: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 46: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 47: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 48: argon.v1.MachineStatus
-	(*ReportedState)(nil),         // 49: argon.v1.ReportedState
-	(*DiskSize)(nil),              // 50: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 51: argon.v1.GuestInfo
-	(*Meta)(nil),                  // 52: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 53: google.protobuf.Timestamp
-	(Acceleration)(0),             // 54: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 55: google.protobuf.Duration
-	(Architecture)(0),             // 56: argon.v1.Architecture
-	(CpuLevel)(0),                 // 57: argon.v1.CpuLevel
+	(*TmpfsMount)(nil),            // 32: argon.v1.TmpfsMount
+	(*Ulimit)(nil),                // 33: argon.v1.Ulimit
+	(*ContainerDevice)(nil),       // 34: argon.v1.ContainerDevice
+	(*HostEntry)(nil),             // 35: argon.v1.HostEntry
+	(*SecretRef)(nil),             // 36: argon.v1.SecretRef
+	(*Mount)(nil),                 // 37: argon.v1.Mount
+	(*HealthCheck)(nil),           // 38: argon.v1.HealthCheck
+	(*Limits)(nil),                // 39: argon.v1.Limits
+	(*PublishedPort)(nil),         // 40: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 41: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 42: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 43: argon.v1.MachineRun
+	(*Resume)(nil),                // 44: argon.v1.Resume
+	(*Assignment)(nil),            // 45: argon.v1.Assignment
+	(*Hardware)(nil),              // 46: argon.v1.Hardware
+	(*Device)(nil),                // 47: argon.v1.Device
+	(*Move)(nil),                  // 48: argon.v1.Move
+	(*Migration)(nil),             // 49: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 50: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 51: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 52: argon.v1.MachineStatus
+	(*PreparedImage)(nil),         // 53: argon.v1.PreparedImage
+	(*ReportedState)(nil),         // 54: argon.v1.ReportedState
+	(*DiskSize)(nil),              // 55: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 56: argon.v1.GuestInfo
+	nil,                           // 57: argon.v1.MachineSpec.ServerLabelsEntry
+	nil,                           // 58: argon.v1.Container.SysctlsEntry
+	(*Meta)(nil),                  // 59: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 60: google.protobuf.Timestamp
+	(Acceleration)(0),             // 61: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
+	(Architecture)(0),             // 63: argon.v1.Architecture
+	(*HostDevice)(nil),            // 64: argon.v1.HostDevice
+	(CpuLevel)(0),                 // 65: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	52, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	59, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	24, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	39, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	41, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	48, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	43, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	45, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	52, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
 	22, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
 	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
 	23, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	53, // 8: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	37, // 9: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	36, // 10: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	54, // 11: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	16, // 12: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	35, // 13: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	38, // 14: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	17, // 15: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	55, // 16: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	55, // 17: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	31, // 18: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	15, // 19: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
-	14, // 20: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	30, // 21: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	26, // 22: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
-	25, // 23: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
-	29, // 24: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
-	8,  // 25: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	9,  // 26: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	10, // 27: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	11, // 28: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	12, // 29: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	13, // 30: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	3,  // 31: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	4,  // 32: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	5,  // 33: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	6,  // 34: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	7,  // 35: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	56, // 36: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
-	1,  // 37: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
-	2,  // 38: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
-	33, // 39: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	34, // 40: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	32, // 41: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	28, // 42: argon.v1.Container.export:type_name -> argon.v1.ShareExport
-	27, // 43: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
-	55, // 44: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	18, // 45: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	40, // 46: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	13, // 47: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	44, // 48: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	45, // 49: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	47, // 50: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	42, // 51: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	53, // 52: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	43, // 53: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	43, // 54: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	57, // 55: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	13, // 56: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	53, // 57: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	19, // 58: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	53, // 59: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	53, // 60: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	46, // 61: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	55, // 62: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	53, // 63: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	53, // 64: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	46, // 65: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	55, // 66: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	53, // 67: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	53, // 68: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	53, // 69: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	20, // 70: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	53, // 71: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	54, // 72: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	51, // 73: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	50, // 74: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	49, // 75: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
-	20, // 76: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	53, // 77: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	60, // 8: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
+	60, // 9: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	41, // 10: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	40, // 11: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	61, // 12: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	16, // 13: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	39, // 14: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	42, // 15: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	17, // 16: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
+	62, // 17: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	62, // 18: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	31, // 19: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	15, // 20: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
+	14, // 21: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	30, // 22: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	26, // 23: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
+	25, // 24: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
+	62, // 25: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
+	57, // 26: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
+	29, // 27: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	8,  // 28: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	9,  // 29: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	10, // 30: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	11, // 31: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	12, // 32: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	13, // 33: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	3,  // 34: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	4,  // 35: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	5,  // 36: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	6,  // 37: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	7,  // 38: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	63, // 39: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
+	1,  // 40: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
+	2,  // 41: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
+	37, // 42: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	38, // 43: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	36, // 44: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	28, // 45: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	27, // 46: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
+	32, // 47: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
+	33, // 48: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
+	58, // 49: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
+	34, // 50: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
+	35, // 51: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
+	62, // 52: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	62, // 53: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	62, // 54: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
+	62, // 55: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
+	18, // 56: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	44, // 57: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	13, // 58: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	48, // 59: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	49, // 60: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	51, // 61: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	46, // 62: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	60, // 63: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	64, // 64: argon.v1.Assignment.devices:type_name -> argon.v1.HostDevice
+	47, // 65: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	47, // 66: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	65, // 67: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	13, // 68: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	60, // 69: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	19, // 70: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	60, // 71: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	60, // 72: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	50, // 73: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	62, // 74: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	60, // 75: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	60, // 76: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	50, // 77: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	62, // 78: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	60, // 79: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	60, // 80: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	60, // 81: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	20, // 82: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	60, // 83: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	61, // 84: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	56, // 85: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	55, // 86: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	54, // 87: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
+	53, // 88: argon.v1.MachineStatus.prepared_image:type_name -> argon.v1.PreparedImage
+	20, // 89: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	60, // 90: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	91, // [91:91] is the sub-list for method output_type
+	91, // [91:91] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -4802,13 +5736,14 @@ func file_argon_v1_machine_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_server_proto_init()
+	file_argon_v1_machine_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
 			NumEnums:      21,
-			NumMessages:   31,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1085,6 +1085,182 @@ func (x *RemoveMachineResponse) GetKeptVolumes() []string {
 	return nil
 }
 
+type PauseMachineRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseMachineRequest) Reset() {
+	*x = PauseMachineRequest{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseMachineRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseMachineRequest) ProtoMessage() {}
+
+func (x *PauseMachineRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseMachineRequest.ProtoReflect.Descriptor instead.
+func (*PauseMachineRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *PauseMachineRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type PauseMachineResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PauseMachineResponse) Reset() {
+	*x = PauseMachineResponse{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PauseMachineResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PauseMachineResponse) ProtoMessage() {}
+
+func (x *PauseMachineResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PauseMachineResponse.ProtoReflect.Descriptor instead.
+func (*PauseMachineResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *PauseMachineResponse) GetMachine() *MachineView {
+	if x != nil {
+		return x.Machine
+	}
+	return nil
+}
+
+type UnpauseMachineRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnpauseMachineRequest) Reset() {
+	*x = UnpauseMachineRequest{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnpauseMachineRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnpauseMachineRequest) ProtoMessage() {}
+
+func (x *UnpauseMachineRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnpauseMachineRequest.ProtoReflect.Descriptor instead.
+func (*UnpauseMachineRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *UnpauseMachineRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type UnpauseMachineResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnpauseMachineResponse) Reset() {
+	*x = UnpauseMachineResponse{}
+	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnpauseMachineResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnpauseMachineResponse) ProtoMessage() {}
+
+func (x *UnpauseMachineResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnpauseMachineResponse.ProtoReflect.Descriptor instead.
+func (*UnpauseMachineResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *UnpauseMachineResponse) GetMachine() *MachineView {
+	if x != nil {
+		return x.Machine
+	}
+	return nil
+}
+
 type ResetMachineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1094,7 +1270,7 @@ type ResetMachineRequest struct {
 
 func (x *ResetMachineRequest) Reset() {
 	*x = ResetMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1282,7 @@ func (x *ResetMachineRequest) String() string {
 func (*ResetMachineRequest) ProtoMessage() {}
 
 func (x *ResetMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1295,7 @@ func (x *ResetMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetMachineRequest.ProtoReflect.Descriptor instead.
 func (*ResetMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResetMachineRequest) GetName() string {
@@ -1138,7 +1314,7 @@ type ResetMachineResponse struct {
 
 func (x *ResetMachineResponse) Reset() {
 	*x = ResetMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1326,7 @@ func (x *ResetMachineResponse) String() string {
 func (*ResetMachineResponse) ProtoMessage() {}
 
 func (x *ResetMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1339,7 @@ func (x *ResetMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetMachineResponse.ProtoReflect.Descriptor instead.
 func (*ResetMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResetMachineResponse) GetMachine() *MachineView {
@@ -1187,7 +1363,7 @@ type RestartMachineRequest struct {
 
 func (x *RestartMachineRequest) Reset() {
 	*x = RestartMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1375,7 @@ func (x *RestartMachineRequest) String() string {
 func (*RestartMachineRequest) ProtoMessage() {}
 
 func (x *RestartMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1388,7 @@ func (x *RestartMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMachineRequest.ProtoReflect.Descriptor instead.
 func (*RestartMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RestartMachineRequest) GetName() string {
@@ -1245,7 +1421,7 @@ type RestartMachineResponse struct {
 
 func (x *RestartMachineResponse) Reset() {
 	*x = RestartMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1257,7 +1433,7 @@ func (x *RestartMachineResponse) String() string {
 func (*RestartMachineResponse) ProtoMessage() {}
 
 func (x *RestartMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1270,7 +1446,7 @@ func (x *RestartMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMachineResponse.ProtoReflect.Descriptor instead.
 func (*RestartMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RestartMachineResponse) GetMachine() *MachineView {
@@ -1296,7 +1472,7 @@ type CopyMachineRequest struct {
 
 func (x *CopyMachineRequest) Reset() {
 	*x = CopyMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1484,7 @@ func (x *CopyMachineRequest) String() string {
 func (*CopyMachineRequest) ProtoMessage() {}
 
 func (x *CopyMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1497,7 @@ func (x *CopyMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyMachineRequest.ProtoReflect.Descriptor instead.
 func (*CopyMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CopyMachineRequest) GetName() string {
@@ -1365,7 +1541,7 @@ type CopyMachineResponse struct {
 
 func (x *CopyMachineResponse) Reset() {
 	*x = CopyMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1553,7 @@ func (x *CopyMachineResponse) String() string {
 func (*CopyMachineResponse) ProtoMessage() {}
 
 func (x *CopyMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1566,7 @@ func (x *CopyMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyMachineResponse.ProtoReflect.Descriptor instead.
 func (*CopyMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CopyMachineResponse) GetMachine() *MachineView {
@@ -1471,7 +1647,7 @@ type SetMachineRequest struct {
 
 func (x *SetMachineRequest) Reset() {
 	*x = SetMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1659,7 @@ func (x *SetMachineRequest) String() string {
 func (*SetMachineRequest) ProtoMessage() {}
 
 func (x *SetMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1672,7 @@ func (x *SetMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMachineRequest.ProtoReflect.Descriptor instead.
 func (*SetMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SetMachineRequest) GetName() string {
@@ -1664,7 +1840,7 @@ type SetMachineResponse struct {
 
 func (x *SetMachineResponse) Reset() {
 	*x = SetMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1852,7 @@ func (x *SetMachineResponse) String() string {
 func (*SetMachineResponse) ProtoMessage() {}
 
 func (x *SetMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1865,7 @@ func (x *SetMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMachineResponse.ProtoReflect.Descriptor instead.
 func (*SetMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetMachineResponse) GetMachine() *MachineView {
@@ -1717,7 +1893,7 @@ type CheckpointMachineRequest struct {
 
 func (x *CheckpointMachineRequest) Reset() {
 	*x = CheckpointMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1905,7 @@ func (x *CheckpointMachineRequest) String() string {
 func (*CheckpointMachineRequest) ProtoMessage() {}
 
 func (x *CheckpointMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1918,7 @@ func (x *CheckpointMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointMachineRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CheckpointMachineRequest) GetName() string {
@@ -1768,7 +1944,7 @@ type CheckpointMachineResponse struct {
 
 func (x *CheckpointMachineResponse) Reset() {
 	*x = CheckpointMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1780,7 +1956,7 @@ func (x *CheckpointMachineResponse) String() string {
 func (*CheckpointMachineResponse) ProtoMessage() {}
 
 func (x *CheckpointMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1793,7 +1969,7 @@ func (x *CheckpointMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointMachineResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CheckpointMachineResponse) GetCheckpoint() *CheckpointView {
@@ -1812,7 +1988,7 @@ type SuspendMachineRequest struct {
 
 func (x *SuspendMachineRequest) Reset() {
 	*x = SuspendMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +2000,7 @@ func (x *SuspendMachineRequest) String() string {
 func (*SuspendMachineRequest) ProtoMessage() {}
 
 func (x *SuspendMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +2013,7 @@ func (x *SuspendMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendMachineRequest.ProtoReflect.Descriptor instead.
 func (*SuspendMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SuspendMachineRequest) GetName() string {
@@ -1856,7 +2032,7 @@ type SuspendMachineResponse struct {
 
 func (x *SuspendMachineResponse) Reset() {
 	*x = SuspendMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1868,7 +2044,7 @@ func (x *SuspendMachineResponse) String() string {
 func (*SuspendMachineResponse) ProtoMessage() {}
 
 func (x *SuspendMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1881,7 +2057,7 @@ func (x *SuspendMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendMachineResponse.ProtoReflect.Descriptor instead.
 func (*SuspendMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SuspendMachineResponse) GetMachine() *MachineView {
@@ -1907,7 +2083,7 @@ type ResumeMachineRequest struct {
 
 func (x *ResumeMachineRequest) Reset() {
 	*x = ResumeMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1919,7 +2095,7 @@ func (x *ResumeMachineRequest) String() string {
 func (*ResumeMachineRequest) ProtoMessage() {}
 
 func (x *ResumeMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1932,7 +2108,7 @@ func (x *ResumeMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeMachineRequest.ProtoReflect.Descriptor instead.
 func (*ResumeMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResumeMachineRequest) GetName() string {
@@ -1972,7 +2148,7 @@ type ResumeMachineResponse struct {
 
 func (x *ResumeMachineResponse) Reset() {
 	*x = ResumeMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1984,7 +2160,7 @@ func (x *ResumeMachineResponse) String() string {
 func (*ResumeMachineResponse) ProtoMessage() {}
 
 func (x *ResumeMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1997,7 +2173,7 @@ func (x *ResumeMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeMachineResponse.ProtoReflect.Descriptor instead.
 func (*ResumeMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ResumeMachineResponse) GetMachine() *MachineView {
@@ -2021,7 +2197,7 @@ type CloneMachineRequest struct {
 
 func (x *CloneMachineRequest) Reset() {
 	*x = CloneMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2033,7 +2209,7 @@ func (x *CloneMachineRequest) String() string {
 func (*CloneMachineRequest) ProtoMessage() {}
 
 func (x *CloneMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2046,7 +2222,7 @@ func (x *CloneMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneMachineRequest.ProtoReflect.Descriptor instead.
 func (*CloneMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CloneMachineRequest) GetName() string {
@@ -2088,7 +2264,7 @@ type CloneMachineResponse struct {
 
 func (x *CloneMachineResponse) Reset() {
 	*x = CloneMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2276,7 @@ func (x *CloneMachineResponse) String() string {
 func (*CloneMachineResponse) ProtoMessage() {}
 
 func (x *CloneMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2289,7 @@ func (x *CloneMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneMachineResponse.ProtoReflect.Descriptor instead.
 func (*CloneMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CloneMachineResponse) GetMachine() *MachineView {
@@ -2146,7 +2322,7 @@ type MigrateMachineRequest struct {
 
 func (x *MigrateMachineRequest) Reset() {
 	*x = MigrateMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2158,7 +2334,7 @@ func (x *MigrateMachineRequest) String() string {
 func (*MigrateMachineRequest) ProtoMessage() {}
 
 func (x *MigrateMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2171,7 +2347,7 @@ func (x *MigrateMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateMachineRequest.ProtoReflect.Descriptor instead.
 func (*MigrateMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MigrateMachineRequest) GetName() string {
@@ -2211,7 +2387,7 @@ type MigrateMachineResponse struct {
 
 func (x *MigrateMachineResponse) Reset() {
 	*x = MigrateMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2399,7 @@ func (x *MigrateMachineResponse) String() string {
 func (*MigrateMachineResponse) ProtoMessage() {}
 
 func (x *MigrateMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2412,7 @@ func (x *MigrateMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateMachineResponse.ProtoReflect.Descriptor instead.
 func (*MigrateMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MigrateMachineResponse) GetMachine() *MachineView {
@@ -2258,7 +2434,7 @@ type CancelMigrationRequest struct {
 
 func (x *CancelMigrationRequest) Reset() {
 	*x = CancelMigrationRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2270,7 +2446,7 @@ func (x *CancelMigrationRequest) String() string {
 func (*CancelMigrationRequest) ProtoMessage() {}
 
 func (x *CancelMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2283,7 +2459,7 @@ func (x *CancelMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CancelMigrationRequest) GetName() string {
@@ -2309,7 +2485,7 @@ type CancelMigrationResponse struct {
 
 func (x *CancelMigrationResponse) Reset() {
 	*x = CancelMigrationResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2321,7 +2497,7 @@ func (x *CancelMigrationResponse) String() string {
 func (*CancelMigrationResponse) ProtoMessage() {}
 
 func (x *CancelMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2334,7 +2510,7 @@ func (x *CancelMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMigrationResponse.ProtoReflect.Descriptor instead.
 func (*CancelMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CancelMigrationResponse) GetMachine() *MachineView {
@@ -2358,7 +2534,7 @@ type SetCloudInitRequest struct {
 
 func (x *SetCloudInitRequest) Reset() {
 	*x = SetCloudInitRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2370,7 +2546,7 @@ func (x *SetCloudInitRequest) String() string {
 func (*SetCloudInitRequest) ProtoMessage() {}
 
 func (x *SetCloudInitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2383,7 +2559,7 @@ func (x *SetCloudInitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCloudInitRequest.ProtoReflect.Descriptor instead.
 func (*SetCloudInitRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetCloudInitRequest) GetName() string {
@@ -2416,7 +2592,7 @@ type SetCloudInitResponse struct {
 
 func (x *SetCloudInitResponse) Reset() {
 	*x = SetCloudInitResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2428,7 +2604,7 @@ func (x *SetCloudInitResponse) String() string {
 func (*SetCloudInitResponse) ProtoMessage() {}
 
 func (x *SetCloudInitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2441,7 +2617,7 @@ func (x *SetCloudInitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCloudInitResponse.ProtoReflect.Descriptor instead.
 func (*SetCloudInitResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{36}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetCloudInitResponse) GetMachine() *MachineView {
@@ -2460,7 +2636,7 @@ type ReadConsoleLogRequest struct {
 
 func (x *ReadConsoleLogRequest) Reset() {
 	*x = ReadConsoleLogRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2648,7 @@ func (x *ReadConsoleLogRequest) String() string {
 func (*ReadConsoleLogRequest) ProtoMessage() {}
 
 func (x *ReadConsoleLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2661,7 @@ func (x *ReadConsoleLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadConsoleLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadConsoleLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{37}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReadConsoleLogRequest) GetName() string {
@@ -2504,7 +2680,7 @@ type ReadConsoleLogResponse struct {
 
 func (x *ReadConsoleLogResponse) Reset() {
 	*x = ReadConsoleLogResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2516,7 +2692,7 @@ func (x *ReadConsoleLogResponse) String() string {
 func (*ReadConsoleLogResponse) ProtoMessage() {}
 
 func (x *ReadConsoleLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2529,7 +2705,7 @@ func (x *ReadConsoleLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadConsoleLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadConsoleLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{38}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReadConsoleLogResponse) GetData() []byte {
@@ -2553,7 +2729,7 @@ type ConsoleRequest struct {
 
 func (x *ConsoleRequest) Reset() {
 	*x = ConsoleRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2565,7 +2741,7 @@ func (x *ConsoleRequest) String() string {
 func (*ConsoleRequest) ProtoMessage() {}
 
 func (x *ConsoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2578,7 +2754,7 @@ func (x *ConsoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{39}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ConsoleRequest) GetName() string {
@@ -2611,7 +2787,7 @@ type ConsoleResponse struct {
 
 func (x *ConsoleResponse) Reset() {
 	*x = ConsoleResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2623,7 +2799,7 @@ func (x *ConsoleResponse) String() string {
 func (*ConsoleResponse) ProtoMessage() {}
 
 func (x *ConsoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2636,7 +2812,7 @@ func (x *ConsoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{40}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ConsoleResponse) GetData() []byte {
@@ -2656,7 +2832,7 @@ type DisplayRequest struct {
 
 func (x *DisplayRequest) Reset() {
 	*x = DisplayRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +2844,7 @@ func (x *DisplayRequest) String() string {
 func (*DisplayRequest) ProtoMessage() {}
 
 func (x *DisplayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +2857,7 @@ func (x *DisplayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisplayRequest.ProtoReflect.Descriptor instead.
 func (*DisplayRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{41}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DisplayRequest) GetName() string {
@@ -2707,7 +2883,7 @@ type DisplayResponse struct {
 
 func (x *DisplayResponse) Reset() {
 	*x = DisplayResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2719,7 +2895,7 @@ func (x *DisplayResponse) String() string {
 func (*DisplayResponse) ProtoMessage() {}
 
 func (x *DisplayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2732,7 +2908,7 @@ func (x *DisplayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisplayResponse.ProtoReflect.Descriptor instead.
 func (*DisplayResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{42}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DisplayResponse) GetData() []byte {
@@ -2751,7 +2927,7 @@ type ScreenshotRequest struct {
 
 func (x *ScreenshotRequest) Reset() {
 	*x = ScreenshotRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2939,7 @@ func (x *ScreenshotRequest) String() string {
 func (*ScreenshotRequest) ProtoMessage() {}
 
 func (x *ScreenshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +2952,7 @@ func (x *ScreenshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScreenshotRequest.ProtoReflect.Descriptor instead.
 func (*ScreenshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{43}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ScreenshotRequest) GetName() string {
@@ -2795,7 +2971,7 @@ type ScreenshotResponse struct {
 
 func (x *ScreenshotResponse) Reset() {
 	*x = ScreenshotResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2807,7 +2983,7 @@ func (x *ScreenshotResponse) String() string {
 func (*ScreenshotResponse) ProtoMessage() {}
 
 func (x *ScreenshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2820,7 +2996,7 @@ func (x *ScreenshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScreenshotResponse.ProtoReflect.Descriptor instead.
 func (*ScreenshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{44}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ScreenshotResponse) GetData() []byte {
@@ -2839,7 +3015,7 @@ type QuiesceMachineRequest struct {
 
 func (x *QuiesceMachineRequest) Reset() {
 	*x = QuiesceMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2851,7 +3027,7 @@ func (x *QuiesceMachineRequest) String() string {
 func (*QuiesceMachineRequest) ProtoMessage() {}
 
 func (x *QuiesceMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2864,7 +3040,7 @@ func (x *QuiesceMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuiesceMachineRequest.ProtoReflect.Descriptor instead.
 func (*QuiesceMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{45}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *QuiesceMachineRequest) GetName() string {
@@ -2882,7 +3058,7 @@ type QuiesceMachineResponse struct {
 
 func (x *QuiesceMachineResponse) Reset() {
 	*x = QuiesceMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2894,7 +3070,7 @@ func (x *QuiesceMachineResponse) String() string {
 func (*QuiesceMachineResponse) ProtoMessage() {}
 
 func (x *QuiesceMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2907,7 +3083,7 @@ func (x *QuiesceMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuiesceMachineResponse.ProtoReflect.Descriptor instead.
 func (*QuiesceMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{46}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{50}
 }
 
 type ImportMachineRequest struct {
@@ -2924,7 +3100,7 @@ type ImportMachineRequest struct {
 
 func (x *ImportMachineRequest) Reset() {
 	*x = ImportMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3112,7 @@ func (x *ImportMachineRequest) String() string {
 func (*ImportMachineRequest) ProtoMessage() {}
 
 func (x *ImportMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3125,7 @@ func (x *ImportMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMachineRequest.ProtoReflect.Descriptor instead.
 func (*ImportMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{47}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ImportMachineRequest) GetPart() isImportMachineRequest_Part {
@@ -3027,7 +3203,7 @@ type ImportMachineResponse struct {
 
 func (x *ImportMachineResponse) Reset() {
 	*x = ImportMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3039,7 +3215,7 @@ func (x *ImportMachineResponse) String() string {
 func (*ImportMachineResponse) ProtoMessage() {}
 
 func (x *ImportMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3052,7 +3228,7 @@ func (x *ImportMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMachineResponse.ProtoReflect.Descriptor instead.
 func (*ImportMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{48}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ImportMachineResponse) GetPhase() string {
@@ -3110,7 +3286,7 @@ type ExportMachineRequest struct {
 
 func (x *ExportMachineRequest) Reset() {
 	*x = ExportMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3298,7 @@ func (x *ExportMachineRequest) String() string {
 func (*ExportMachineRequest) ProtoMessage() {}
 
 func (x *ExportMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3311,7 @@ func (x *ExportMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportMachineRequest.ProtoReflect.Descriptor instead.
 func (*ExportMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{49}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ExportMachineRequest) GetName() string {
@@ -3172,7 +3348,7 @@ type ExportMachineResponse struct {
 
 func (x *ExportMachineResponse) Reset() {
 	*x = ExportMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3184,7 +3360,7 @@ func (x *ExportMachineResponse) String() string {
 func (*ExportMachineResponse) ProtoMessage() {}
 
 func (x *ExportMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3197,7 +3373,7 @@ func (x *ExportMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportMachineResponse.ProtoReflect.Descriptor instead.
 func (*ExportMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{50}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ExportMachineResponse) GetPhase() string {
@@ -3242,7 +3418,7 @@ type NewDisk struct {
 
 func (x *NewDisk) Reset() {
 	*x = NewDisk{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3254,7 +3430,7 @@ func (x *NewDisk) String() string {
 func (*NewDisk) ProtoMessage() {}
 
 func (x *NewDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3267,7 +3443,7 @@ func (x *NewDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewDisk.ProtoReflect.Descriptor instead.
 func (*NewDisk) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{51}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NewDisk) GetName() string {
@@ -3304,7 +3480,7 @@ type CreateMachineFromUrlRequest struct {
 
 func (x *CreateMachineFromUrlRequest) Reset() {
 	*x = CreateMachineFromUrlRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3316,7 +3492,7 @@ func (x *CreateMachineFromUrlRequest) String() string {
 func (*CreateMachineFromUrlRequest) ProtoMessage() {}
 
 func (x *CreateMachineFromUrlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3329,7 +3505,7 @@ func (x *CreateMachineFromUrlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMachineFromUrlRequest.ProtoReflect.Descriptor instead.
 func (*CreateMachineFromUrlRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{52}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateMachineFromUrlRequest) GetMachine() *CreateMachineRequest {
@@ -3364,7 +3540,7 @@ type CreateMachineFromUrlResponse struct {
 
 func (x *CreateMachineFromUrlResponse) Reset() {
 	*x = CreateMachineFromUrlResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3376,7 +3552,7 @@ func (x *CreateMachineFromUrlResponse) String() string {
 func (*CreateMachineFromUrlResponse) ProtoMessage() {}
 
 func (x *CreateMachineFromUrlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3389,7 +3565,7 @@ func (x *CreateMachineFromUrlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMachineFromUrlResponse.ProtoReflect.Descriptor instead.
 func (*CreateMachineFromUrlResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{53}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CreateMachineFromUrlResponse) GetPhase() string {
@@ -3448,7 +3624,7 @@ type ConvertMachineDefinitionRequest struct {
 
 func (x *ConvertMachineDefinitionRequest) Reset() {
 	*x = ConvertMachineDefinitionRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3636,7 @@ func (x *ConvertMachineDefinitionRequest) String() string {
 func (*ConvertMachineDefinitionRequest) ProtoMessage() {}
 
 func (x *ConvertMachineDefinitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3649,7 @@ func (x *ConvertMachineDefinitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertMachineDefinitionRequest.ProtoReflect.Descriptor instead.
 func (*ConvertMachineDefinitionRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{54}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ConvertMachineDefinitionRequest) GetFormat() DefinitionFormat {
@@ -3511,7 +3687,7 @@ type ConvertMachineDefinitionResponse struct {
 
 func (x *ConvertMachineDefinitionResponse) Reset() {
 	*x = ConvertMachineDefinitionResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3699,7 @@ func (x *ConvertMachineDefinitionResponse) String() string {
 func (*ConvertMachineDefinitionResponse) ProtoMessage() {}
 
 func (x *ConvertMachineDefinitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3712,7 @@ func (x *ConvertMachineDefinitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertMachineDefinitionResponse.ProtoReflect.Descriptor instead.
 func (*ConvertMachineDefinitionResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{55}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ConvertMachineDefinitionResponse) GetSpec() *MachineSpec {
@@ -3574,7 +3750,7 @@ type MigrationTarget struct {
 
 func (x *MigrationTarget) Reset() {
 	*x = MigrationTarget{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3586,7 +3762,7 @@ func (x *MigrationTarget) String() string {
 func (*MigrationTarget) ProtoMessage() {}
 
 func (x *MigrationTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3599,7 +3775,7 @@ func (x *MigrationTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationTarget.ProtoReflect.Descriptor instead.
 func (*MigrationTarget) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{56}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MigrationTarget) GetServer() string {
@@ -3639,7 +3815,7 @@ type ListMigrationTargetsRequest struct {
 
 func (x *ListMigrationTargetsRequest) Reset() {
 	*x = ListMigrationTargetsRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3651,7 +3827,7 @@ func (x *ListMigrationTargetsRequest) String() string {
 func (*ListMigrationTargetsRequest) ProtoMessage() {}
 
 func (x *ListMigrationTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3664,7 +3840,7 @@ func (x *ListMigrationTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMigrationTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListMigrationTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{57}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListMigrationTargetsRequest) GetName() string {
@@ -3683,7 +3859,7 @@ type ListMigrationTargetsResponse struct {
 
 func (x *ListMigrationTargetsResponse) Reset() {
 	*x = ListMigrationTargetsResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3695,7 +3871,7 @@ func (x *ListMigrationTargetsResponse) String() string {
 func (*ListMigrationTargetsResponse) ProtoMessage() {}
 
 func (x *ListMigrationTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3708,7 +3884,7 @@ func (x *ListMigrationTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMigrationTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListMigrationTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{58}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListMigrationTargetsResponse) GetTargets() []*MigrationTarget {
@@ -3733,7 +3909,7 @@ type ImportMachineRequest_File struct {
 
 func (x *ImportMachineRequest_File) Reset() {
 	*x = ImportMachineRequest_File{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3745,7 +3921,7 @@ func (x *ImportMachineRequest_File) String() string {
 func (*ImportMachineRequest_File) ProtoMessage() {}
 
 func (x *ImportMachineRequest_File) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3758,7 +3934,7 @@ func (x *ImportMachineRequest_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMachineRequest_File.ProtoReflect.Descriptor instead.
 func (*ImportMachineRequest_File) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{47, 0}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{51, 0}
 }
 
 func (x *ImportMachineRequest_File) GetFormat() string {
@@ -3807,7 +3983,7 @@ type ConvertMachineDefinitionResponse_Disk struct {
 
 func (x *ConvertMachineDefinitionResponse_Disk) Reset() {
 	*x = ConvertMachineDefinitionResponse_Disk{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[63]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3819,7 +3995,7 @@ func (x *ConvertMachineDefinitionResponse_Disk) String() string {
 func (*ConvertMachineDefinitionResponse_Disk) ProtoMessage() {}
 
 func (x *ConvertMachineDefinitionResponse_Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[63]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3832,7 +4008,7 @@ func (x *ConvertMachineDefinitionResponse_Disk) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use ConvertMachineDefinitionResponse_Disk.ProtoReflect.Descriptor instead.
 func (*ConvertMachineDefinitionResponse_Disk) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{55, 0}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{59, 0}
 }
 
 func (x *ConvertMachineDefinitionResponse_Disk) GetSource() string {
@@ -3950,6 +4126,14 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"acceptLoss\":\n" +
 	"\x15RemoveMachineResponse\x12!\n" +
 	"\fkept_volumes\x18\x01 \x03(\tR\vkeptVolumes\")\n" +
+	"\x13PauseMachineRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"G\n" +
+	"\x14PauseMachineResponse\x12/\n" +
+	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"+\n" +
+	"\x15UnpauseMachineRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"I\n" +
+	"\x16UnpauseMachineResponse\x12/\n" +
+	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\")\n" +
 	"\x13ResetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"G\n" +
 	"\x14ResetMachineResponse\x12/\n" +
@@ -4153,7 +4337,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x19DEFINITION_FORMAT_LIBVIRT\x10\x02\x12\x1b\n" +
 	"\x17DEFINITION_FORMAT_INCUS\x10\x03\x12\x18\n" +
 	"\x14DEFINITION_FORMAT_XL\x10\x04\x12\x19\n" +
-	"\x15DEFINITION_FORMAT_XVA\x10\x052\xbf\x17\n" +
+	"\x15DEFINITION_FORMAT_XVA\x10\x052\x91\x19\n" +
 	"\x0eMachineService\x12g\n" +
 	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x06\x18\x018\x01@\x03\x12f\n" +
@@ -4179,6 +4363,10 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
 	"SetMachine\x12\x1b.argon.v1.SetMachineRequest\x1a\x1c.argon.v1.SetMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\a\x18\x018\x01@\x03\x12d\n" +
+	"\fPauseMachine\x12\x1d.argon.v1.PauseMachineRequest\x1a\x1e.argon.v1.PauseMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12j\n" +
+	"\x0eUnpauseMachine\x12\x1f.argon.v1.UnpauseMachineRequest\x1a .argon.v1.UnpauseMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12d\n" +
 	"\fResetMachine\x12\x1d.argon.v1.ResetMachineRequest\x1a\x1e.argon.v1.ResetMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x05\x18\x018\x01@\x02\x12j\n" +
 	"\x0eRestartMachine\x12\x1f.argon.v1.RestartMachineRequest\x1a .argon.v1.RestartMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
@@ -4229,7 +4417,7 @@ func file_argon_v1_machine_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_argon_v1_machine_service_proto_goTypes = []any{
 	(DefinitionFormat)(0),                         // 0: argon.v1.DefinitionFormat
 	(*MachineView)(nil),                           // 1: argon.v1.MachineView
@@ -4247,177 +4435,187 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*StopMachineResponse)(nil),                   // 13: argon.v1.StopMachineResponse
 	(*RemoveMachineRequest)(nil),                  // 14: argon.v1.RemoveMachineRequest
 	(*RemoveMachineResponse)(nil),                 // 15: argon.v1.RemoveMachineResponse
-	(*ResetMachineRequest)(nil),                   // 16: argon.v1.ResetMachineRequest
-	(*ResetMachineResponse)(nil),                  // 17: argon.v1.ResetMachineResponse
-	(*RestartMachineRequest)(nil),                 // 18: argon.v1.RestartMachineRequest
-	(*RestartMachineResponse)(nil),                // 19: argon.v1.RestartMachineResponse
-	(*CopyMachineRequest)(nil),                    // 20: argon.v1.CopyMachineRequest
-	(*CopyMachineResponse)(nil),                   // 21: argon.v1.CopyMachineResponse
-	(*SetMachineRequest)(nil),                     // 22: argon.v1.SetMachineRequest
-	(*SetMachineResponse)(nil),                    // 23: argon.v1.SetMachineResponse
-	(*CheckpointMachineRequest)(nil),              // 24: argon.v1.CheckpointMachineRequest
-	(*CheckpointMachineResponse)(nil),             // 25: argon.v1.CheckpointMachineResponse
-	(*SuspendMachineRequest)(nil),                 // 26: argon.v1.SuspendMachineRequest
-	(*SuspendMachineResponse)(nil),                // 27: argon.v1.SuspendMachineResponse
-	(*ResumeMachineRequest)(nil),                  // 28: argon.v1.ResumeMachineRequest
-	(*ResumeMachineResponse)(nil),                 // 29: argon.v1.ResumeMachineResponse
-	(*CloneMachineRequest)(nil),                   // 30: argon.v1.CloneMachineRequest
-	(*CloneMachineResponse)(nil),                  // 31: argon.v1.CloneMachineResponse
-	(*MigrateMachineRequest)(nil),                 // 32: argon.v1.MigrateMachineRequest
-	(*MigrateMachineResponse)(nil),                // 33: argon.v1.MigrateMachineResponse
-	(*CancelMigrationRequest)(nil),                // 34: argon.v1.CancelMigrationRequest
-	(*CancelMigrationResponse)(nil),               // 35: argon.v1.CancelMigrationResponse
-	(*SetCloudInitRequest)(nil),                   // 36: argon.v1.SetCloudInitRequest
-	(*SetCloudInitResponse)(nil),                  // 37: argon.v1.SetCloudInitResponse
-	(*ReadConsoleLogRequest)(nil),                 // 38: argon.v1.ReadConsoleLogRequest
-	(*ReadConsoleLogResponse)(nil),                // 39: argon.v1.ReadConsoleLogResponse
-	(*ConsoleRequest)(nil),                        // 40: argon.v1.ConsoleRequest
-	(*ConsoleResponse)(nil),                       // 41: argon.v1.ConsoleResponse
-	(*DisplayRequest)(nil),                        // 42: argon.v1.DisplayRequest
-	(*DisplayResponse)(nil),                       // 43: argon.v1.DisplayResponse
-	(*ScreenshotRequest)(nil),                     // 44: argon.v1.ScreenshotRequest
-	(*ScreenshotResponse)(nil),                    // 45: argon.v1.ScreenshotResponse
-	(*QuiesceMachineRequest)(nil),                 // 46: argon.v1.QuiesceMachineRequest
-	(*QuiesceMachineResponse)(nil),                // 47: argon.v1.QuiesceMachineResponse
-	(*ImportMachineRequest)(nil),                  // 48: argon.v1.ImportMachineRequest
-	(*ImportMachineResponse)(nil),                 // 49: argon.v1.ImportMachineResponse
-	(*ExportMachineRequest)(nil),                  // 50: argon.v1.ExportMachineRequest
-	(*ExportMachineResponse)(nil),                 // 51: argon.v1.ExportMachineResponse
-	(*NewDisk)(nil),                               // 52: argon.v1.NewDisk
-	(*CreateMachineFromUrlRequest)(nil),           // 53: argon.v1.CreateMachineFromUrlRequest
-	(*CreateMachineFromUrlResponse)(nil),          // 54: argon.v1.CreateMachineFromUrlResponse
-	(*ConvertMachineDefinitionRequest)(nil),       // 55: argon.v1.ConvertMachineDefinitionRequest
-	(*ConvertMachineDefinitionResponse)(nil),      // 56: argon.v1.ConvertMachineDefinitionResponse
-	(*MigrationTarget)(nil),                       // 57: argon.v1.MigrationTarget
-	(*ListMigrationTargetsRequest)(nil),           // 58: argon.v1.ListMigrationTargetsRequest
-	(*ListMigrationTargetsResponse)(nil),          // 59: argon.v1.ListMigrationTargetsResponse
-	nil,                                           // 60: argon.v1.CreateMachineRequest.LabelsEntry
-	nil,                                           // 61: argon.v1.ListMachinesRequest.LabelsEntry
-	nil,                                           // 62: argon.v1.SetMachineRequest.LabelsEntry
-	(*ImportMachineRequest_File)(nil),             // 63: argon.v1.ImportMachineRequest.File
-	(*ConvertMachineDefinitionResponse_Disk)(nil), // 64: argon.v1.ConvertMachineDefinitionResponse.Disk
-	(*Machine)(nil),                               // 65: argon.v1.Machine
-	(*Hint)(nil),                                  // 66: argon.v1.Hint
-	(*MachineSpec)(nil),                           // 67: argon.v1.MachineSpec
-	(*AppVolume)(nil),                             // 68: argon.v1.AppVolume
-	(*Storage)(nil),                               // 69: argon.v1.Storage
-	(MachineState)(0),                             // 70: argon.v1.MachineState
-	(BootFrom)(0),                                 // 71: argon.v1.BootFrom
-	(*fieldmaskpb.FieldMask)(nil),                 // 72: google.protobuf.FieldMask
-	(*PublishedPort)(nil),                         // 73: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),                      // 74: argon.v1.NetworkInterface
-	(*CheckpointView)(nil),                        // 75: argon.v1.CheckpointView
-	(*durationpb.Duration)(nil),                   // 76: google.protobuf.Duration
-	(*CloudInit)(nil),                             // 77: argon.v1.CloudInit
+	(*PauseMachineRequest)(nil),                   // 16: argon.v1.PauseMachineRequest
+	(*PauseMachineResponse)(nil),                  // 17: argon.v1.PauseMachineResponse
+	(*UnpauseMachineRequest)(nil),                 // 18: argon.v1.UnpauseMachineRequest
+	(*UnpauseMachineResponse)(nil),                // 19: argon.v1.UnpauseMachineResponse
+	(*ResetMachineRequest)(nil),                   // 20: argon.v1.ResetMachineRequest
+	(*ResetMachineResponse)(nil),                  // 21: argon.v1.ResetMachineResponse
+	(*RestartMachineRequest)(nil),                 // 22: argon.v1.RestartMachineRequest
+	(*RestartMachineResponse)(nil),                // 23: argon.v1.RestartMachineResponse
+	(*CopyMachineRequest)(nil),                    // 24: argon.v1.CopyMachineRequest
+	(*CopyMachineResponse)(nil),                   // 25: argon.v1.CopyMachineResponse
+	(*SetMachineRequest)(nil),                     // 26: argon.v1.SetMachineRequest
+	(*SetMachineResponse)(nil),                    // 27: argon.v1.SetMachineResponse
+	(*CheckpointMachineRequest)(nil),              // 28: argon.v1.CheckpointMachineRequest
+	(*CheckpointMachineResponse)(nil),             // 29: argon.v1.CheckpointMachineResponse
+	(*SuspendMachineRequest)(nil),                 // 30: argon.v1.SuspendMachineRequest
+	(*SuspendMachineResponse)(nil),                // 31: argon.v1.SuspendMachineResponse
+	(*ResumeMachineRequest)(nil),                  // 32: argon.v1.ResumeMachineRequest
+	(*ResumeMachineResponse)(nil),                 // 33: argon.v1.ResumeMachineResponse
+	(*CloneMachineRequest)(nil),                   // 34: argon.v1.CloneMachineRequest
+	(*CloneMachineResponse)(nil),                  // 35: argon.v1.CloneMachineResponse
+	(*MigrateMachineRequest)(nil),                 // 36: argon.v1.MigrateMachineRequest
+	(*MigrateMachineResponse)(nil),                // 37: argon.v1.MigrateMachineResponse
+	(*CancelMigrationRequest)(nil),                // 38: argon.v1.CancelMigrationRequest
+	(*CancelMigrationResponse)(nil),               // 39: argon.v1.CancelMigrationResponse
+	(*SetCloudInitRequest)(nil),                   // 40: argon.v1.SetCloudInitRequest
+	(*SetCloudInitResponse)(nil),                  // 41: argon.v1.SetCloudInitResponse
+	(*ReadConsoleLogRequest)(nil),                 // 42: argon.v1.ReadConsoleLogRequest
+	(*ReadConsoleLogResponse)(nil),                // 43: argon.v1.ReadConsoleLogResponse
+	(*ConsoleRequest)(nil),                        // 44: argon.v1.ConsoleRequest
+	(*ConsoleResponse)(nil),                       // 45: argon.v1.ConsoleResponse
+	(*DisplayRequest)(nil),                        // 46: argon.v1.DisplayRequest
+	(*DisplayResponse)(nil),                       // 47: argon.v1.DisplayResponse
+	(*ScreenshotRequest)(nil),                     // 48: argon.v1.ScreenshotRequest
+	(*ScreenshotResponse)(nil),                    // 49: argon.v1.ScreenshotResponse
+	(*QuiesceMachineRequest)(nil),                 // 50: argon.v1.QuiesceMachineRequest
+	(*QuiesceMachineResponse)(nil),                // 51: argon.v1.QuiesceMachineResponse
+	(*ImportMachineRequest)(nil),                  // 52: argon.v1.ImportMachineRequest
+	(*ImportMachineResponse)(nil),                 // 53: argon.v1.ImportMachineResponse
+	(*ExportMachineRequest)(nil),                  // 54: argon.v1.ExportMachineRequest
+	(*ExportMachineResponse)(nil),                 // 55: argon.v1.ExportMachineResponse
+	(*NewDisk)(nil),                               // 56: argon.v1.NewDisk
+	(*CreateMachineFromUrlRequest)(nil),           // 57: argon.v1.CreateMachineFromUrlRequest
+	(*CreateMachineFromUrlResponse)(nil),          // 58: argon.v1.CreateMachineFromUrlResponse
+	(*ConvertMachineDefinitionRequest)(nil),       // 59: argon.v1.ConvertMachineDefinitionRequest
+	(*ConvertMachineDefinitionResponse)(nil),      // 60: argon.v1.ConvertMachineDefinitionResponse
+	(*MigrationTarget)(nil),                       // 61: argon.v1.MigrationTarget
+	(*ListMigrationTargetsRequest)(nil),           // 62: argon.v1.ListMigrationTargetsRequest
+	(*ListMigrationTargetsResponse)(nil),          // 63: argon.v1.ListMigrationTargetsResponse
+	nil,                                           // 64: argon.v1.CreateMachineRequest.LabelsEntry
+	nil,                                           // 65: argon.v1.ListMachinesRequest.LabelsEntry
+	nil,                                           // 66: argon.v1.SetMachineRequest.LabelsEntry
+	(*ImportMachineRequest_File)(nil),             // 67: argon.v1.ImportMachineRequest.File
+	(*ConvertMachineDefinitionResponse_Disk)(nil), // 68: argon.v1.ConvertMachineDefinitionResponse.Disk
+	(*Machine)(nil),                               // 69: argon.v1.Machine
+	(*Hint)(nil),                                  // 70: argon.v1.Hint
+	(*MachineSpec)(nil),                           // 71: argon.v1.MachineSpec
+	(*AppVolume)(nil),                             // 72: argon.v1.AppVolume
+	(*Storage)(nil),                               // 73: argon.v1.Storage
+	(MachineState)(0),                             // 74: argon.v1.MachineState
+	(BootFrom)(0),                                 // 75: argon.v1.BootFrom
+	(*fieldmaskpb.FieldMask)(nil),                 // 76: google.protobuf.FieldMask
+	(*PublishedPort)(nil),                         // 77: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),                      // 78: argon.v1.NetworkInterface
+	(*CheckpointView)(nil),                        // 79: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),                   // 80: google.protobuf.Duration
+	(*CloudInit)(nil),                             // 81: argon.v1.CloudInit
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
-	65, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
-	66, // 1: argon.v1.MachineView.hints:type_name -> argon.v1.Hint
-	67, // 2: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	60, // 3: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
-	68, // 4: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
-	69, // 5: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
+	69, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
+	70, // 1: argon.v1.MachineView.hints:type_name -> argon.v1.Hint
+	71, // 2: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	64, // 3: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
+	72, // 4: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
+	73, // 5: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
 	1,  // 6: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
-	70, // 7: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
-	61, // 8: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
+	74, // 7: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
+	65, // 8: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
 	1,  // 9: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
 	1,  // 10: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 11: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
-	71, // 12: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
+	75, // 12: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
 	1,  // 13: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
 	1,  // 14: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 15: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 16: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 17: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
-	66, // 18: argon.v1.CopyMachineResponse.hints:type_name -> argon.v1.Hint
-	67, // 19: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	72, // 20: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
-	73, // 21: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
-	62, // 22: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
-	74, // 23: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
-	52, // 24: argon.v1.SetMachineRequest.create_disks:type_name -> argon.v1.NewDisk
-	1,  // 25: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
-	75, // 26: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
-	1,  // 27: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 28: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 29: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
-	76, // 30: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
-	1,  // 31: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 32: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	77, // 33: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
-	1,  // 34: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
-	2,  // 35: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	63, // 36: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
-	1,  // 37: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
-	66, // 38: argon.v1.ImportMachineResponse.hints:type_name -> argon.v1.Hint
-	69, // 39: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
-	2,  // 40: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	3,  // 41: argon.v1.CreateMachineFromUrlResponse.result:type_name -> argon.v1.CreateMachineResponse
-	0,  // 42: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
-	67, // 43: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
-	64, // 44: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
-	57, // 45: argon.v1.ListMigrationTargetsResponse.targets:type_name -> argon.v1.MigrationTarget
-	2,  // 46: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
-	4,  // 47: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
-	6,  // 48: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
-	8,  // 49: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
-	10, // 50: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
-	12, // 51: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
-	14, // 52: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
-	32, // 53: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
-	34, // 54: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	36, // 55: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
-	22, // 56: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
-	16, // 57: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
-	18, // 58: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
-	20, // 59: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
-	24, // 60: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
-	26, // 61: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
-	28, // 62: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
-	30, // 63: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
-	40, // 64: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	38, // 65: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	42, // 66: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	44, // 67: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	46, // 68: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	48, // 69: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	50, // 70: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	53, // 71: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
-	55, // 72: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
-	58, // 73: argon.v1.MachineService.ListMigrationTargets:input_type -> argon.v1.ListMigrationTargetsRequest
-	3,  // 74: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
-	5,  // 75: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
-	7,  // 76: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
-	9,  // 77: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
-	11, // 78: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	13, // 79: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	15, // 80: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
-	33, // 81: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	35, // 82: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	37, // 83: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
-	23, // 84: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
-	17, // 85: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	19, // 86: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	21, // 87: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	25, // 88: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	27, // 89: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	29, // 90: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	31, // 91: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	41, // 92: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	39, // 93: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	43, // 94: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	45, // 95: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	47, // 96: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	49, // 97: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	51, // 98: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	54, // 99: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
-	56, // 100: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
-	59, // 101: argon.v1.MachineService.ListMigrationTargets:output_type -> argon.v1.ListMigrationTargetsResponse
-	74, // [74:102] is the sub-list for method output_type
-	46, // [46:74] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	1,  // 15: argon.v1.PauseMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 16: argon.v1.UnpauseMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 17: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 18: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 19: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
+	70, // 20: argon.v1.CopyMachineResponse.hints:type_name -> argon.v1.Hint
+	71, // 21: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
+	76, // 22: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
+	77, // 23: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
+	66, // 24: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
+	78, // 25: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
+	56, // 26: argon.v1.SetMachineRequest.create_disks:type_name -> argon.v1.NewDisk
+	1,  // 27: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
+	79, // 28: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
+	1,  // 29: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 30: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 31: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
+	80, // 32: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
+	1,  // 33: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
+	1,  // 34: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
+	81, // 35: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
+	1,  // 36: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
+	2,  // 37: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	67, // 38: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
+	1,  // 39: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
+	70, // 40: argon.v1.ImportMachineResponse.hints:type_name -> argon.v1.Hint
+	73, // 41: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
+	2,  // 42: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.CreateMachineRequest
+	3,  // 43: argon.v1.CreateMachineFromUrlResponse.result:type_name -> argon.v1.CreateMachineResponse
+	0,  // 44: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
+	71, // 45: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
+	68, // 46: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
+	61, // 47: argon.v1.ListMigrationTargetsResponse.targets:type_name -> argon.v1.MigrationTarget
+	2,  // 48: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
+	4,  // 49: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
+	6,  // 50: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
+	8,  // 51: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
+	10, // 52: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
+	12, // 53: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
+	14, // 54: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
+	36, // 55: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
+	38, // 56: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
+	40, // 57: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
+	26, // 58: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
+	16, // 59: argon.v1.MachineService.PauseMachine:input_type -> argon.v1.PauseMachineRequest
+	18, // 60: argon.v1.MachineService.UnpauseMachine:input_type -> argon.v1.UnpauseMachineRequest
+	20, // 61: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
+	22, // 62: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
+	24, // 63: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
+	28, // 64: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
+	30, // 65: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
+	32, // 66: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
+	34, // 67: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
+	44, // 68: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
+	42, // 69: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	46, // 70: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	48, // 71: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	50, // 72: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	52, // 73: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	54, // 74: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	57, // 75: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
+	59, // 76: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
+	62, // 77: argon.v1.MachineService.ListMigrationTargets:input_type -> argon.v1.ListMigrationTargetsRequest
+	3,  // 78: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
+	5,  // 79: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
+	7,  // 80: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
+	9,  // 81: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
+	11, // 82: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	13, // 83: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	15, // 84: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
+	37, // 85: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	39, // 86: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	41, // 87: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
+	27, // 88: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
+	17, // 89: argon.v1.MachineService.PauseMachine:output_type -> argon.v1.PauseMachineResponse
+	19, // 90: argon.v1.MachineService.UnpauseMachine:output_type -> argon.v1.UnpauseMachineResponse
+	21, // 91: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	23, // 92: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	25, // 93: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	29, // 94: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	31, // 95: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	33, // 96: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	35, // 97: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	45, // 98: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	43, // 99: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	47, // 100: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	49, // 101: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	51, // 102: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	53, // 103: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	55, // 104: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	58, // 105: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
+	60, // 106: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
+	63, // 107: argon.v1.MachineService.ListMigrationTargets:output_type -> argon.v1.ListMigrationTargetsResponse
+	78, // [78:108] is the sub-list for method output_type
+	48, // [48:78] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_service_proto_init() }
@@ -4432,8 +4630,8 @@ func file_argon_v1_machine_service_proto_init() {
 	file_argon_v1_app_proto_init()
 	file_argon_v1_volume_proto_init()
 	file_argon_v1_machine_service_proto_msgTypes[0].OneofWrappers = []any{}
-	file_argon_v1_machine_service_proto_msgTypes[21].OneofWrappers = []any{}
-	file_argon_v1_machine_service_proto_msgTypes[47].OneofWrappers = []any{
+	file_argon_v1_machine_service_proto_msgTypes[25].OneofWrappers = []any{}
+	file_argon_v1_machine_service_proto_msgTypes[51].OneofWrappers = []any{
 		(*ImportMachineRequest_Machine)(nil),
 		(*ImportMachineRequest_File_)(nil),
 		(*ImportMachineRequest_Data)(nil),
@@ -4444,7 +4642,7 @@ func file_argon_v1_machine_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_service_proto_rawDesc), len(file_argon_v1_machine_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   64,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

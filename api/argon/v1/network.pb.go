@@ -184,7 +184,10 @@ type Overlay struct {
 	NoNat bool `protobuf:"varint,3,opt,name=no_nat,json=noNat,proto3" json:"no_nat,omitempty"`
 	// Encrypt the network's traffic between servers. If unset at creation, encryption is enabled if all
 	// servers' kernels support it.
-	Encrypted     *bool `protobuf:"varint,4,opt,name=encrypted,proto3,oneof" json:"encrypted,omitempty"`
+	Encrypted *bool `protobuf:"varint,4,opt,name=encrypted,proto3,oneof" json:"encrypted,omitempty"`
+	// The MTU of the network's NICs, from 1280 to 9000. 0 means 1400, or 1320 if the network is
+	// encrypted.
+	Mtu           uint32 `protobuf:"varint,5,opt,name=mtu,proto3" json:"mtu,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +248,13 @@ func (x *Overlay) GetEncrypted() bool {
 		return *x.Encrypted
 	}
 	return false
+}
+
+func (x *Overlay) GetMtu() uint32 {
+	if x != nil {
+		return x.Mtu
+	}
+	return 0
 }
 
 // Bridged is a physical network that the servers are connected to. Its machines are hosts on that
@@ -448,12 +458,13 @@ const file_argon_v1_network_proto_rawDesc = "" +
 	"\vNetworkSpec\x12-\n" +
 	"\aoverlay\x18\x01 \x01(\v2\x11.argon.v1.OverlayH\x00R\aoverlay\x12-\n" +
 	"\abridged\x18\x02 \x01(\v2\x11.argon.v1.BridgedH\x00R\abridgedB\x06\n" +
-	"\x04kind\"\x87\x01\n" +
+	"\x04kind\"\x99\x01\n" +
 	"\aOverlay\x12\x18\n" +
 	"\asubnets\x18\x01 \x03(\tR\asubnets\x12\x1a\n" +
 	"\bisolated\x18\x02 \x01(\bR\bisolated\x12\x15\n" +
 	"\x06no_nat\x18\x03 \x01(\bR\x05noNat\x12!\n" +
-	"\tencrypted\x18\x04 \x01(\bH\x00R\tencrypted\x88\x01\x01B\f\n" +
+	"\tencrypted\x18\x04 \x01(\bH\x00R\tencrypted\x88\x01\x01\x12\x10\n" +
+	"\x03mtu\x18\x05 \x01(\rR\x03mtuB\f\n" +
 	"\n" +
 	"_encrypted\"\xbf\x01\n" +
 	"\aBridged\x12\x16\n" +

@@ -113,7 +113,12 @@ type NetworkMember struct {
 	Mac       string                 `protobuf:"bytes,2,opt,name=mac,proto3" json:"mac,omitempty"`
 	Addresses []string               `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// The server that the machine is assigned to, if any.
-	Server        string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
+	Server string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
+	// The number of packets that anti-spoofing has dropped since the workload was assigned to its
+	// server. Unset unless counters were requested and the server responded.
+	SpoofedPackets *uint64 `protobuf:"varint,5,opt,name=spoofed_packets,json=spoofedPackets,proto3,oneof" json:"spoofed_packets,omitempty"`
+	// The NIC's additional DNS names.
+	Aliases       []string `protobuf:"bytes,6,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -176,11 +181,26 @@ func (x *NetworkMember) GetServer() string {
 	return ""
 }
 
+func (x *NetworkMember) GetSpoofedPackets() uint64 {
+	if x != nil && x.SpoofedPackets != nil {
+		return *x.SpoofedPackets
+	}
+	return 0
+}
+
+func (x *NetworkMember) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
 type CreateNetworkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// If the spec has no subnets, a free subnet is chosen.
-	Spec          *NetworkSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Spec          *NetworkSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,6 +245,13 @@ func (x *CreateNetworkRequest) GetName() string {
 func (x *CreateNetworkRequest) GetSpec() *NetworkSpec {
 	if x != nil {
 		return x.Spec
+	}
+	return nil
+}
+
+func (x *CreateNetworkRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
 	}
 	return nil
 }
@@ -390,8 +417,10 @@ func (x *ListNetworksResponse) GetNextPageToken() string {
 }
 
 type GetNetworkRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Ask the members' servers for NetworkMember.spoofed_packets.
+	Counters      bool `protobuf:"varint,2,opt,name=counters,proto3" json:"counters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -431,6 +460,13 @@ func (x *GetNetworkRequest) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *GetNetworkRequest) GetCounters() bool {
+	if x != nil {
+		return x.Counters
+	}
+	return false
 }
 
 type GetNetworkResponse struct {
@@ -497,7 +533,10 @@ type SetNetworkRequest struct {
 	NewName string `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
-	Revision      int64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Labels to set and to remove.
+	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	RemoveLabels  []string          `protobuf:"bytes,11,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -565,6 +604,20 @@ func (x *SetNetworkRequest) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *SetNetworkRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *SetNetworkRequest) GetRemoveLabels() []string {
+	if x != nil {
+		return x.RemoveLabels
+	}
+	return nil
 }
 
 type SetNetworkResponse struct {
@@ -847,15 +900,23 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"interfaces\x12/\n" +
 	"\x13unavailable_servers\x18\x03 \x03(\tR\x12unavailableServers\x12\x1a\n" +
 	"\bproblems\x18\x04 \x03(\tR\bproblems\x12\x1a\n" +
-	"\bwarnings\x18F \x03(\tR\bwarnings\"q\n" +
+	"\bwarnings\x18F \x03(\tR\bwarnings\"\xcd\x01\n" +
 	"\rNetworkMember\x12\x18\n" +
 	"\amachine\x18\x01 \x01(\tR\amachine\x12\x10\n" +
 	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x1c\n" +
 	"\taddresses\x18\x03 \x03(\tR\taddresses\x12\x16\n" +
-	"\x06server\x18\x04 \x01(\tR\x06server\"U\n" +
+	"\x06server\x18\x04 \x01(\tR\x06server\x12,\n" +
+	"\x0fspoofed_packets\x18\x05 \x01(\x04H\x00R\x0espoofedPackets\x88\x01\x01\x12\x18\n" +
+	"\aaliases\x18\x06 \x03(\tR\aaliasesB\x12\n" +
+	"\x10_spoofed_packets\"\xd4\x01\n" +
 	"\x14CreateNetworkRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\"H\n" +
+	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\x12B\n" +
+	"\x06labels\x18\n" +
+	" \x03(\v2*.argon.v1.CreateNetworkRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"H\n" +
 	"\x15CreateNetworkResponse\x12/\n" +
 	"\anetwork\x18\x01 \x01(\v2\x15.argon.v1.NetworkViewR\anetwork\"r\n" +
 	"\x13ListNetworksRequest\x12\x1b\n" +
@@ -866,19 +927,26 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"namePrefix\"q\n" +
 	"\x14ListNetworksResponse\x121\n" +
 	"\bnetworks\x18\x01 \x03(\v2\x15.argon.v1.NetworkViewR\bnetworks\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"'\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"C\n" +
 	"\x11GetNetworkRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"x\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bcounters\x18\x02 \x01(\bR\bcounters\"x\n" +
 	"\x12GetNetworkResponse\x12/\n" +
 	"\anetwork\x18\x01 \x01(\v2\x15.argon.v1.NetworkViewR\anetwork\x121\n" +
-	"\amembers\x18\x02 \x03(\v2\x17.argon.v1.NetworkMemberR\amembers\"\xc6\x01\n" +
+	"\amembers\x18\x02 \x03(\v2\x17.argon.v1.NetworkMemberR\amembers\"\xe7\x02\n" +
 	"\x11SetNetworkRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\x12;\n" +
 	"\vupdate_mask\x18\x03 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
 	"updateMask\x12\x19\n" +
 	"\bnew_name\x18\x04 \x01(\tR\anewName\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x03R\brevision\"E\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevision\x12?\n" +
+	"\x06labels\x18\n" +
+	" \x03(\v2'.argon.v1.SetNetworkRequest.LabelsEntryR\x06labels\x12#\n" +
+	"\rremove_labels\x18\v \x03(\tR\fremoveLabels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"E\n" +
 	"\x12SetNetworkResponse\x12/\n" +
 	"\anetwork\x18\x01 \x01(\v2\x15.argon.v1.NetworkViewR\anetwork\"F\n" +
 	"\x14RemoveNetworkRequest\x12\x12\n" +
@@ -923,7 +991,7 @@ func file_argon_v1_network_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_network_service_proto_rawDescData
 }
 
-var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_argon_v1_network_service_proto_goTypes = []any{
 	(*NetworkView)(nil),           // 0: argon.v1.NetworkView
 	(*NetworkMember)(nil),         // 1: argon.v1.NetworkMember
@@ -939,39 +1007,43 @@ var file_argon_v1_network_service_proto_goTypes = []any{
 	(*RemoveNetworkResponse)(nil), // 11: argon.v1.RemoveNetworkResponse
 	(*TraceNetworkRequest)(nil),   // 12: argon.v1.TraceNetworkRequest
 	(*TraceNetworkResponse)(nil),  // 13: argon.v1.TraceNetworkResponse
-	(*Network)(nil),               // 14: argon.v1.Network
-	(*NetworkSpec)(nil),           // 15: argon.v1.NetworkSpec
-	(*fieldmaskpb.FieldMask)(nil), // 16: google.protobuf.FieldMask
-	(*Hint)(nil),                  // 17: argon.v1.Hint
+	nil,                           // 14: argon.v1.CreateNetworkRequest.LabelsEntry
+	nil,                           // 15: argon.v1.SetNetworkRequest.LabelsEntry
+	(*Network)(nil),               // 16: argon.v1.Network
+	(*NetworkSpec)(nil),           // 17: argon.v1.NetworkSpec
+	(*fieldmaskpb.FieldMask)(nil), // 18: google.protobuf.FieldMask
+	(*Hint)(nil),                  // 19: argon.v1.Hint
 }
 var file_argon_v1_network_service_proto_depIdxs = []int32{
-	14, // 0: argon.v1.NetworkView.network:type_name -> argon.v1.Network
-	15, // 1: argon.v1.CreateNetworkRequest.spec:type_name -> argon.v1.NetworkSpec
-	0,  // 2: argon.v1.CreateNetworkResponse.network:type_name -> argon.v1.NetworkView
-	0,  // 3: argon.v1.ListNetworksResponse.networks:type_name -> argon.v1.NetworkView
-	0,  // 4: argon.v1.GetNetworkResponse.network:type_name -> argon.v1.NetworkView
-	1,  // 5: argon.v1.GetNetworkResponse.members:type_name -> argon.v1.NetworkMember
-	15, // 6: argon.v1.SetNetworkRequest.spec:type_name -> argon.v1.NetworkSpec
-	16, // 7: argon.v1.SetNetworkRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 8: argon.v1.SetNetworkResponse.network:type_name -> argon.v1.NetworkView
-	17, // 9: argon.v1.TraceNetworkResponse.hints:type_name -> argon.v1.Hint
-	2,  // 10: argon.v1.NetworkService.CreateNetwork:input_type -> argon.v1.CreateNetworkRequest
-	4,  // 11: argon.v1.NetworkService.ListNetworks:input_type -> argon.v1.ListNetworksRequest
-	6,  // 12: argon.v1.NetworkService.GetNetwork:input_type -> argon.v1.GetNetworkRequest
-	8,  // 13: argon.v1.NetworkService.SetNetwork:input_type -> argon.v1.SetNetworkRequest
-	10, // 14: argon.v1.NetworkService.RemoveNetwork:input_type -> argon.v1.RemoveNetworkRequest
-	12, // 15: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
-	3,  // 16: argon.v1.NetworkService.CreateNetwork:output_type -> argon.v1.CreateNetworkResponse
-	5,  // 17: argon.v1.NetworkService.ListNetworks:output_type -> argon.v1.ListNetworksResponse
-	7,  // 18: argon.v1.NetworkService.GetNetwork:output_type -> argon.v1.GetNetworkResponse
-	9,  // 19: argon.v1.NetworkService.SetNetwork:output_type -> argon.v1.SetNetworkResponse
-	11, // 20: argon.v1.NetworkService.RemoveNetwork:output_type -> argon.v1.RemoveNetworkResponse
-	13, // 21: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
-	16, // [16:22] is the sub-list for method output_type
-	10, // [10:16] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	16, // 0: argon.v1.NetworkView.network:type_name -> argon.v1.Network
+	17, // 1: argon.v1.CreateNetworkRequest.spec:type_name -> argon.v1.NetworkSpec
+	14, // 2: argon.v1.CreateNetworkRequest.labels:type_name -> argon.v1.CreateNetworkRequest.LabelsEntry
+	0,  // 3: argon.v1.CreateNetworkResponse.network:type_name -> argon.v1.NetworkView
+	0,  // 4: argon.v1.ListNetworksResponse.networks:type_name -> argon.v1.NetworkView
+	0,  // 5: argon.v1.GetNetworkResponse.network:type_name -> argon.v1.NetworkView
+	1,  // 6: argon.v1.GetNetworkResponse.members:type_name -> argon.v1.NetworkMember
+	17, // 7: argon.v1.SetNetworkRequest.spec:type_name -> argon.v1.NetworkSpec
+	18, // 8: argon.v1.SetNetworkRequest.update_mask:type_name -> google.protobuf.FieldMask
+	15, // 9: argon.v1.SetNetworkRequest.labels:type_name -> argon.v1.SetNetworkRequest.LabelsEntry
+	0,  // 10: argon.v1.SetNetworkResponse.network:type_name -> argon.v1.NetworkView
+	19, // 11: argon.v1.TraceNetworkResponse.hints:type_name -> argon.v1.Hint
+	2,  // 12: argon.v1.NetworkService.CreateNetwork:input_type -> argon.v1.CreateNetworkRequest
+	4,  // 13: argon.v1.NetworkService.ListNetworks:input_type -> argon.v1.ListNetworksRequest
+	6,  // 14: argon.v1.NetworkService.GetNetwork:input_type -> argon.v1.GetNetworkRequest
+	8,  // 15: argon.v1.NetworkService.SetNetwork:input_type -> argon.v1.SetNetworkRequest
+	10, // 16: argon.v1.NetworkService.RemoveNetwork:input_type -> argon.v1.RemoveNetworkRequest
+	12, // 17: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
+	3,  // 18: argon.v1.NetworkService.CreateNetwork:output_type -> argon.v1.CreateNetworkResponse
+	5,  // 19: argon.v1.NetworkService.ListNetworks:output_type -> argon.v1.ListNetworksResponse
+	7,  // 20: argon.v1.NetworkService.GetNetwork:output_type -> argon.v1.GetNetworkResponse
+	9,  // 21: argon.v1.NetworkService.SetNetwork:output_type -> argon.v1.SetNetworkResponse
+	11, // 22: argon.v1.NetworkService.RemoveNetwork:output_type -> argon.v1.RemoveNetworkResponse
+	13, // 23: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
+	18, // [18:24] is the sub-list for method output_type
+	12, // [12:18] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_network_service_proto_init() }
@@ -982,13 +1054,14 @@ func file_argon_v1_network_service_proto_init() {
 	file_argon_v1_error_proto_init()
 	file_argon_v1_network_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_network_service_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_network_service_proto_rawDesc), len(file_argon_v1_network_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,8 +27,13 @@ const (
 type ManifestFile struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The file name, which is used only in messages.
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Content       []byte `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
+	Name    string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Content []byte `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
+	// The digests ("sha256:HEX") of the local image archives that the documents name, by the path as
+	// written. An archive without a digest counts as changed.
+	ArchiveDigests map[string]string `protobuf:"bytes,3,rep,name=archive_digests,json=archiveDigests,proto3" json:"archive_digests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The pull policy of individual apps, by app name. PlanApplyRequest.pull overrides it.
+	PullPolicies  map[string]PullPolicy `protobuf:"bytes,4,rep,name=pull_policies,json=pullPolicies,proto3" json:"pull_policies,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value,enum=argon.v1.PullPolicy"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -73,6 +78,20 @@ func (x *ManifestFile) GetName() string {
 func (x *ManifestFile) GetContent() []byte {
 	if x != nil {
 		return x.Content
+	}
+	return nil
+}
+
+func (x *ManifestFile) GetArchiveDigests() map[string]string {
+	if x != nil {
+		return x.ArchiveDigests
+	}
+	return nil
+}
+
+func (x *ManifestFile) GetPullPolicies() map[string]PullPolicy {
+	if x != nil {
+		return x.PullPolicies
 	}
 	return nil
 }
@@ -313,7 +332,11 @@ type StepImage struct {
 	// The name of the image in the cluster. PlanApply leaves it empty if no image has been imported
 	// from that source. The client must then import the image and set its name here before calling
 	// Apply.
-	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// If source is a local path: the name of the ManifestFile to which it is relative.
+	Manifest string `protobuf:"bytes,4,opt,name=manifest,proto3" json:"manifest,omitempty"`
+	// The policy to pass to PullImage.
+	Pull          PullPolicy `protobuf:"varint,5,opt,name=pull,proto3,enum=argon.v1.PullPolicy" json:"pull,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -367,6 +390,20 @@ func (x *StepImage) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *StepImage) GetManifest() string {
+	if x != nil {
+		return x.Manifest
+	}
+	return ""
+}
+
+func (x *StepImage) GetPull() PullPolicy {
+	if x != nil {
+		return x.Pull
+	}
+	return PullPolicy_PULL_POLICY_UNSPECIFIED
 }
 
 // PruneStep removes one resource.
@@ -449,6 +486,13 @@ type PlanApplyRequest struct {
 	// fails with ERROR_REASON_PROTECTED if such a resource has deletion protection. Labels that a clone
 	// inherited (Meta.inherited_labels) do not count.
 	PruneSelector map[string]string `protobuf:"bytes,2,rep,name=prune_selector,json=pruneSelector,proto3" json:"prune_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Plan the removal of the resources that the files define, and of those that match prune_selector.
+	// Nothing is created or updated. With a selector, the files are optional.
+	Delete bool `protobuf:"varint,10,opt,name=delete,proto3" json:"delete,omitempty"`
+	// Remove no volume and no share, and keep the disks of removed machines.
+	KeepData bool `protobuf:"varint,11,opt,name=keep_data,json=keepData,proto3" json:"keep_data,omitempty"`
+	// Decides whether the tags of container images are looked up in their registries.
+	Pull          PullPolicy `protobuf:"varint,12,opt,name=pull,proto3,enum=argon.v1.PullPolicy" json:"pull,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -495,6 +539,27 @@ func (x *PlanApplyRequest) GetPruneSelector() map[string]string {
 		return x.PruneSelector
 	}
 	return nil
+}
+
+func (x *PlanApplyRequest) GetDelete() bool {
+	if x != nil {
+		return x.Delete
+	}
+	return false
+}
+
+func (x *PlanApplyRequest) GetKeepData() bool {
+	if x != nil {
+		return x.KeepData
+	}
+	return false
+}
+
+func (x *PlanApplyRequest) GetPull() PullPolicy {
+	if x != nil {
+		return x.Pull
+	}
+	return PullPolicy_PULL_POLICY_UNSPECIFIED
 }
 
 type PlanApplyResponse struct {
@@ -694,7 +759,7 @@ func (x *ApplyResponse) GetPendingRestart() []string {
 
 type PruneRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The same files and selector as in PlanApplyRequest. Both are required.
+	// The same files and selector as in PlanApplyRequest. Both are required, unless delete is set.
 	Files    []*ManifestFile   `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
 	Selector map[string]string `protobuf:"bytes,2,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The resource to remove.
@@ -708,8 +773,11 @@ type PruneRequest struct {
 	// keys that are not listed here, it fails with ERROR_REASON_WOULD_LOSE_DATA, and
 	// ErrorDetail.losses gives the entries to add.
 	AcceptedLosses []string `protobuf:"bytes,7,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The same values as in PlanApplyRequest.
+	Delete        bool `protobuf:"varint,8,opt,name=delete,proto3" json:"delete,omitempty"`
+	KeepData      bool `protobuf:"varint,9,opt,name=keep_data,json=keepData,proto3" json:"keep_data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PruneRequest) Reset() {
@@ -791,6 +859,20 @@ func (x *PruneRequest) GetAcceptedLosses() []string {
 	return nil
 }
 
+func (x *PruneRequest) GetDelete() bool {
+	if x != nil {
+		return x.Delete
+	}
+	return false
+}
+
+func (x *PruneRequest) GetKeepData() bool {
+	if x != nil {
+		return x.KeepData
+	}
+	return false
+}
+
 type PruneResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -827,6 +909,161 @@ func (*PruneResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{11}
 }
 
+type ConvertComposeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The content of the project directory: at most 1000 files. Each name is a relative path with
+	// forward slashes.
+	Files []*ManifestFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// The names of the Compose files among them, in the order in which they are merged. If empty,
+	// the standard names such as compose.yaml and compose.override.yaml are used.
+	ComposeFiles []string `protobuf:"bytes,2,rep,name=compose_files,json=composeFiles,proto3" json:"compose_files,omitempty"`
+	// The name of the Compose project. It overrides the name in the files.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the project directory, from which the default project name is derived.
+	Directory string `protobuf:"bytes,4,opt,name=directory,proto3" json:"directory,omitempty"`
+	// Variables for interpolation, as NAME=VALUE. They override those in the file ".env".
+	Environment []string `protobuf:"bytes,5,rep,name=environment,proto3" json:"environment,omitempty"`
+	// The profiles to enable.
+	Profiles      []string `protobuf:"bytes,6,rep,name=profiles,proto3" json:"profiles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConvertComposeRequest) Reset() {
+	*x = ConvertComposeRequest{}
+	mi := &file_argon_v1_resource_service_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConvertComposeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConvertComposeRequest) ProtoMessage() {}
+
+func (x *ConvertComposeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_resource_service_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConvertComposeRequest.ProtoReflect.Descriptor instead.
+func (*ConvertComposeRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ConvertComposeRequest) GetFiles() []*ManifestFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *ConvertComposeRequest) GetComposeFiles() []string {
+	if x != nil {
+		return x.ComposeFiles
+	}
+	return nil
+}
+
+func (x *ConvertComposeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ConvertComposeRequest) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
+func (x *ConvertComposeRequest) GetEnvironment() []string {
+	if x != nil {
+		return x.Environment
+	}
+	return nil
+}
+
+func (x *ConvertComposeRequest) GetProfiles() []string {
+	if x != nil {
+		return x.Profiles
+	}
+	return nil
+}
+
+type ConvertComposeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The documents. They contain the values of the project's secrets.
+	Manifest *ManifestFile `protobuf:"bytes,1,opt,name=manifest,proto3" json:"manifest,omitempty"`
+	// The labels that select all resources of the Compose project.
+	Selector map[string]string `protobuf:"bytes,2,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The differences from Docker Compose. Each starts with the key that it concerns, if any.
+	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConvertComposeResponse) Reset() {
+	*x = ConvertComposeResponse{}
+	mi := &file_argon_v1_resource_service_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConvertComposeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConvertComposeResponse) ProtoMessage() {}
+
+func (x *ConvertComposeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_resource_service_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConvertComposeResponse.ProtoReflect.Descriptor instead.
+func (*ConvertComposeResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ConvertComposeResponse) GetManifest() *ManifestFile {
+	if x != nil {
+		return x.Manifest
+	}
+	return nil
+}
+
+func (x *ConvertComposeResponse) GetSelector() map[string]string {
+	if x != nil {
+		return x.Selector
+	}
+	return nil
+}
+
+func (x *ConvertComposeResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // Resource is an exported resource.
 type Resource struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -841,7 +1078,7 @@ type Resource struct {
 
 func (x *Resource) Reset() {
 	*x = Resource{}
-	mi := &file_argon_v1_resource_service_proto_msgTypes[12]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +1090,7 @@ func (x *Resource) String() string {
 func (*Resource) ProtoMessage() {}
 
 func (x *Resource) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_resource_service_proto_msgTypes[12]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1103,7 @@ func (x *Resource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resource.ProtoReflect.Descriptor instead.
 func (*Resource) Descriptor() ([]byte, []int) {
-	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Resource) GetKind() string {
@@ -916,7 +1153,7 @@ type ListResourcesRequest struct {
 
 func (x *ListResourcesRequest) Reset() {
 	*x = ListResourcesRequest{}
-	mi := &file_argon_v1_resource_service_proto_msgTypes[13]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +1165,7 @@ func (x *ListResourcesRequest) String() string {
 func (*ListResourcesRequest) ProtoMessage() {}
 
 func (x *ListResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_resource_service_proto_msgTypes[13]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +1178,7 @@ func (x *ListResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResourcesRequest.ProtoReflect.Descriptor instead.
 func (*ListResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListResourcesRequest) GetKind() string {
@@ -991,7 +1228,7 @@ type ListResourcesResponse struct {
 
 func (x *ListResourcesResponse) Reset() {
 	*x = ListResourcesResponse{}
-	mi := &file_argon_v1_resource_service_proto_msgTypes[14]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1240,7 @@ func (x *ListResourcesResponse) String() string {
 func (*ListResourcesResponse) ProtoMessage() {}
 
 func (x *ListResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_resource_service_proto_msgTypes[14]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1253,7 @@ func (x *ListResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResourcesResponse.ProtoReflect.Descriptor instead.
 func (*ListResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListResourcesResponse) GetResources() []*Resource {
@@ -1043,7 +1280,7 @@ type WatchResourcesRequest struct {
 
 func (x *WatchResourcesRequest) Reset() {
 	*x = WatchResourcesRequest{}
-	mi := &file_argon_v1_resource_service_proto_msgTypes[15]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +1292,7 @@ func (x *WatchResourcesRequest) String() string {
 func (*WatchResourcesRequest) ProtoMessage() {}
 
 func (x *WatchResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_resource_service_proto_msgTypes[15]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +1305,7 @@ func (x *WatchResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResourcesRequest.ProtoReflect.Descriptor instead.
 func (*WatchResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WatchResourcesRequest) GetQuery() *ListResourcesRequest {
@@ -1087,7 +1324,7 @@ type WatchResourcesResponse struct {
 
 func (x *WatchResourcesResponse) Reset() {
 	*x = WatchResourcesResponse{}
-	mi := &file_argon_v1_resource_service_proto_msgTypes[16]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1336,7 @@ func (x *WatchResourcesResponse) String() string {
 func (*WatchResourcesResponse) ProtoMessage() {}
 
 func (x *WatchResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_resource_service_proto_msgTypes[16]
+	mi := &file_argon_v1_resource_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1349,7 @@ func (x *WatchResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResourcesResponse.ProtoReflect.Descriptor instead.
 func (*WatchResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WatchResourcesResponse) GetResources() []*Resource {
@@ -1126,10 +1363,18 @@ var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x19argon/v1/permission.proto\"A\n" +
+	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\"\xff\x02\n" +
 	"\fManifestFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
-	"\acontent\x18\x02 \x01(\fB\x03\x80\x01\x01R\acontent\"5\n" +
+	"\acontent\x18\x02 \x01(\fB\x03\x80\x01\x01R\acontent\x12S\n" +
+	"\x0farchive_digests\x18\x03 \x03(\v2*.argon.v1.ManifestFile.ArchiveDigestsEntryR\x0earchiveDigests\x12M\n" +
+	"\rpull_policies\x18\x04 \x03(\v2(.argon.v1.ManifestFile.PullPoliciesEntryR\fpullPolicies\x1aA\n" +
+	"\x13ArchiveDigestsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aU\n" +
+	"\x11PullPoliciesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
+	"\x05value\x18\x02 \x01(\x0e2\x14.argon.v1.PullPolicyR\x05value:\x028\x01\"5\n" +
 	"\vResourceRef\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\xc8\x02\n" +
@@ -1145,19 +1390,25 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\vFieldChange\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x18\n" +
 	"\acurrent\x18\x02 \x01(\tR\acurrent\x12\x18\n" +
-	"\adesired\x18\x03 \x01(\tR\adesired\"T\n" +
+	"\adesired\x18\x03 \x01(\tR\adesired\"\x9a\x01\n" +
 	"\tStepImage\x12\x1b\n" +
 	"\x06source\x18\x01 \x01(\tB\x03\x80\x01\x01R\x06source\x12\x16\n" +
 	"\x06format\x18\x02 \x01(\tR\x06format\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"\x8e\x01\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
+	"\bmanifest\x18\x04 \x01(\tR\bmanifest\x12(\n" +
+	"\x04pull\x18\x05 \x01(\x0e2\x14.argon.v1.PullPolicyR\x04pull\"\x8e\x01\n" +
 	"\tPruneStep\x121\n" +
 	"\bresource\x18\x01 \x01(\v2\x15.argon.v1.ResourceRefR\bresource\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
 	"\arunning\x18\x03 \x01(\bR\arunning\x12\x18\n" +
-	"\avolumes\x18\x04 \x03(\tR\avolumes\"\xd8\x01\n" +
+	"\avolumes\x18\x04 \x03(\tR\avolumes\"\xb7\x02\n" +
 	"\x10PlanApplyRequest\x12,\n" +
 	"\x05files\x18\x01 \x03(\v2\x16.argon.v1.ManifestFileR\x05files\x12T\n" +
-	"\x0eprune_selector\x18\x02 \x03(\v2-.argon.v1.PlanApplyRequest.PruneSelectorEntryR\rpruneSelector\x1a@\n" +
+	"\x0eprune_selector\x18\x02 \x03(\v2-.argon.v1.PlanApplyRequest.PruneSelectorEntryR\rpruneSelector\x12\x16\n" +
+	"\x06delete\x18\n" +
+	" \x01(\bR\x06delete\x12\x1b\n" +
+	"\tkeep_data\x18\v \x01(\bR\bkeepData\x12(\n" +
+	"\x04pull\x18\f \x01(\x0e2\x14.argon.v1.PullPolicyR\x04pull\x1a@\n" +
 	"\x12PruneSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
@@ -1173,7 +1424,7 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\bresource\x18\x01 \x01(\v2\x15.argon.v1.ResourceRefR\bresource\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\bR\bfinished\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12'\n" +
-	"\x0fpending_restart\x18\x04 \x03(\tR\x0ependingRestart\"\xbe\x02\n" +
+	"\x0fpending_restart\x18\x04 \x03(\tR\x0ependingRestart\"\xf3\x02\n" +
 	"\fPruneRequest\x12,\n" +
 	"\x05files\x18\x01 \x03(\v2\x16.argon.v1.ManifestFileR\x05files\x12@\n" +
 	"\bselector\x18\x02 \x03(\v2$.argon.v1.PruneRequest.SelectorEntryR\bselector\x12\x12\n" +
@@ -1181,11 +1432,27 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x03R\brevision\x12\x14\n" +
 	"\x05force\x18\x06 \x01(\bR\x05force\x12'\n" +
-	"\x0faccepted_losses\x18\a \x03(\tR\x0eacceptedLosses\x1a;\n" +
+	"\x0faccepted_losses\x18\a \x03(\tR\x0eacceptedLosses\x12\x16\n" +
+	"\x06delete\x18\b \x01(\bR\x06delete\x12\x1b\n" +
+	"\tkeep_data\x18\t \x01(\bR\bkeepData\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x0f\n" +
-	"\rPruneResponse\"\xc1\x01\n" +
+	"\rPruneResponse\"\xdf\x01\n" +
+	"\x15ConvertComposeRequest\x12,\n" +
+	"\x05files\x18\x01 \x03(\v2\x16.argon.v1.ManifestFileR\x05files\x12#\n" +
+	"\rcompose_files\x18\x02 \x03(\tR\fcomposeFiles\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1c\n" +
+	"\tdirectory\x18\x04 \x01(\tR\tdirectory\x12%\n" +
+	"\venvironment\x18\x05 \x03(\tB\x03\x80\x01\x01R\venvironment\x12\x1a\n" +
+	"\bprofiles\x18\x06 \x03(\tR\bprofiles\"\xf1\x01\n" +
+	"\x16ConvertComposeResponse\x122\n" +
+	"\bmanifest\x18\x01 \x01(\v2\x16.argon.v1.ManifestFileR\bmanifest\x12J\n" +
+	"\bselector\x18\x02 \x03(\v2..argon.v1.ConvertComposeResponse.SelectorEntryR\bselector\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x1a;\n" +
+	"\rSelectorEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x01\n" +
 	"\bResource\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x126\n" +
@@ -1210,14 +1477,16 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\x15WatchResourcesRequest\x124\n" +
 	"\x05query\x18\x01 \x01(\v2\x1e.argon.v1.ListResourcesRequestR\x05query\"J\n" +
 	"\x16WatchResourcesResponse\x120\n" +
-	"\tresources\x18\x01 \x03(\v2\x12.argon.v1.ResourceR\tresources2\xee\x03\n" +
+	"\tresources\x18\x01 \x03(\v2\x12.argon.v1.ResourceR\tresources2\xdb\x04\n" +
 	"\x0fResourceService\x12\\\n" +
 	"\tPlanApply\x12\x1a.argon.v1.PlanApplyRequest\x1a\x1b.argon.v1.PlanApplyResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\bresource\x10\x01\x18\x018\x01@\x03\x12R\n" +
 	"\x05Apply\x12\x16.argon.v1.ApplyRequest\x1a\x17.argon.v1.ApplyResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\bresource\x10\a\x18\x018\x01@\x030\x01\x12P\n" +
 	"\x05Prune\x12\x16.argon.v1.PruneRequest\x1a\x17.argon.v1.PruneResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bresource\x10\b\x18\x018\x01@\x03\x12h\n" +
+	"\bresource\x10\b\x18\x018\x01@\x03\x12k\n" +
+	"\x0eConvertCompose\x12\x1f.argon.v1.ConvertComposeRequest\x1a .argon.v1.ConvertComposeResponse\"\x16\x8a\xb5\x18\x12\n" +
+	"\bresource\x10\x01\x18\x018\x01@\x03\x12h\n" +
 	"\rListResources\x12\x1e.argon.v1.ListResourcesRequest\x1a\x1f.argon.v1.ListResourcesResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\bresource\x10\x01\x18\x018\x01@\x01\x12m\n" +
 	"\x0eWatchResources\x12\x1f.argon.v1.WatchResourcesRequest\x1a .argon.v1.WatchResourcesResponse\"\x16\x8a\xb5\x18\x12\n" +
@@ -1235,7 +1504,7 @@ func file_argon_v1_resource_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_resource_service_proto_rawDescData
 }
 
-var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*ManifestFile)(nil),           // 0: argon.v1.ManifestFile
 	(*ResourceRef)(nil),            // 1: argon.v1.ResourceRef
@@ -1249,53 +1518,69 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*ApplyResponse)(nil),          // 9: argon.v1.ApplyResponse
 	(*PruneRequest)(nil),           // 10: argon.v1.PruneRequest
 	(*PruneResponse)(nil),          // 11: argon.v1.PruneResponse
-	(*Resource)(nil),               // 12: argon.v1.Resource
-	(*ListResourcesRequest)(nil),   // 13: argon.v1.ListResourcesRequest
-	(*ListResourcesResponse)(nil),  // 14: argon.v1.ListResourcesResponse
-	(*WatchResourcesRequest)(nil),  // 15: argon.v1.WatchResourcesRequest
-	(*WatchResourcesResponse)(nil), // 16: argon.v1.WatchResourcesResponse
-	nil,                            // 17: argon.v1.PlanApplyRequest.PruneSelectorEntry
-	nil,                            // 18: argon.v1.PruneRequest.SelectorEntry
-	nil,                            // 19: argon.v1.Resource.LabelsEntry
-	nil,                            // 20: argon.v1.ListResourcesRequest.SelectorEntry
-	(*AppVolume)(nil),              // 21: argon.v1.AppVolume
+	(*ConvertComposeRequest)(nil),  // 12: argon.v1.ConvertComposeRequest
+	(*ConvertComposeResponse)(nil), // 13: argon.v1.ConvertComposeResponse
+	(*Resource)(nil),               // 14: argon.v1.Resource
+	(*ListResourcesRequest)(nil),   // 15: argon.v1.ListResourcesRequest
+	(*ListResourcesResponse)(nil),  // 16: argon.v1.ListResourcesResponse
+	(*WatchResourcesRequest)(nil),  // 17: argon.v1.WatchResourcesRequest
+	(*WatchResourcesResponse)(nil), // 18: argon.v1.WatchResourcesResponse
+	nil,                            // 19: argon.v1.ManifestFile.ArchiveDigestsEntry
+	nil,                            // 20: argon.v1.ManifestFile.PullPoliciesEntry
+	nil,                            // 21: argon.v1.PlanApplyRequest.PruneSelectorEntry
+	nil,                            // 22: argon.v1.PruneRequest.SelectorEntry
+	nil,                            // 23: argon.v1.ConvertComposeResponse.SelectorEntry
+	nil,                            // 24: argon.v1.Resource.LabelsEntry
+	nil,                            // 25: argon.v1.ListResourcesRequest.SelectorEntry
+	(*AppVolume)(nil),              // 26: argon.v1.AppVolume
+	(PullPolicy)(0),                // 27: argon.v1.PullPolicy
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
-	1,  // 0: argon.v1.ApplyStep.resource:type_name -> argon.v1.ResourceRef
-	3,  // 1: argon.v1.ApplyStep.changes:type_name -> argon.v1.FieldChange
-	4,  // 2: argon.v1.ApplyStep.image:type_name -> argon.v1.StepImage
-	21, // 3: argon.v1.ApplyStep.previous_volumes:type_name -> argon.v1.AppVolume
-	1,  // 4: argon.v1.PruneStep.resource:type_name -> argon.v1.ResourceRef
-	0,  // 5: argon.v1.PlanApplyRequest.files:type_name -> argon.v1.ManifestFile
-	17, // 6: argon.v1.PlanApplyRequest.prune_selector:type_name -> argon.v1.PlanApplyRequest.PruneSelectorEntry
-	1,  // 7: argon.v1.PlanApplyResponse.resources:type_name -> argon.v1.ResourceRef
-	2,  // 8: argon.v1.PlanApplyResponse.steps:type_name -> argon.v1.ApplyStep
-	5,  // 9: argon.v1.PlanApplyResponse.removals:type_name -> argon.v1.PruneStep
-	0,  // 10: argon.v1.ApplyRequest.files:type_name -> argon.v1.ManifestFile
-	2,  // 11: argon.v1.ApplyRequest.steps:type_name -> argon.v1.ApplyStep
-	1,  // 12: argon.v1.ApplyResponse.resource:type_name -> argon.v1.ResourceRef
-	0,  // 13: argon.v1.PruneRequest.files:type_name -> argon.v1.ManifestFile
-	18, // 14: argon.v1.PruneRequest.selector:type_name -> argon.v1.PruneRequest.SelectorEntry
-	19, // 15: argon.v1.Resource.labels:type_name -> argon.v1.Resource.LabelsEntry
-	20, // 16: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	12, // 17: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	13, // 18: argon.v1.WatchResourcesRequest.query:type_name -> argon.v1.ListResourcesRequest
-	12, // 19: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	6,  // 20: argon.v1.ResourceService.PlanApply:input_type -> argon.v1.PlanApplyRequest
-	8,  // 21: argon.v1.ResourceService.Apply:input_type -> argon.v1.ApplyRequest
-	10, // 22: argon.v1.ResourceService.Prune:input_type -> argon.v1.PruneRequest
-	13, // 23: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	15, // 24: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 25: argon.v1.ResourceService.PlanApply:output_type -> argon.v1.PlanApplyResponse
-	9,  // 26: argon.v1.ResourceService.Apply:output_type -> argon.v1.ApplyResponse
-	11, // 27: argon.v1.ResourceService.Prune:output_type -> argon.v1.PruneResponse
-	14, // 28: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	16, // 29: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	25, // [25:30] is the sub-list for method output_type
-	20, // [20:25] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	19, // 0: argon.v1.ManifestFile.archive_digests:type_name -> argon.v1.ManifestFile.ArchiveDigestsEntry
+	20, // 1: argon.v1.ManifestFile.pull_policies:type_name -> argon.v1.ManifestFile.PullPoliciesEntry
+	1,  // 2: argon.v1.ApplyStep.resource:type_name -> argon.v1.ResourceRef
+	3,  // 3: argon.v1.ApplyStep.changes:type_name -> argon.v1.FieldChange
+	4,  // 4: argon.v1.ApplyStep.image:type_name -> argon.v1.StepImage
+	26, // 5: argon.v1.ApplyStep.previous_volumes:type_name -> argon.v1.AppVolume
+	27, // 6: argon.v1.StepImage.pull:type_name -> argon.v1.PullPolicy
+	1,  // 7: argon.v1.PruneStep.resource:type_name -> argon.v1.ResourceRef
+	0,  // 8: argon.v1.PlanApplyRequest.files:type_name -> argon.v1.ManifestFile
+	21, // 9: argon.v1.PlanApplyRequest.prune_selector:type_name -> argon.v1.PlanApplyRequest.PruneSelectorEntry
+	27, // 10: argon.v1.PlanApplyRequest.pull:type_name -> argon.v1.PullPolicy
+	1,  // 11: argon.v1.PlanApplyResponse.resources:type_name -> argon.v1.ResourceRef
+	2,  // 12: argon.v1.PlanApplyResponse.steps:type_name -> argon.v1.ApplyStep
+	5,  // 13: argon.v1.PlanApplyResponse.removals:type_name -> argon.v1.PruneStep
+	0,  // 14: argon.v1.ApplyRequest.files:type_name -> argon.v1.ManifestFile
+	2,  // 15: argon.v1.ApplyRequest.steps:type_name -> argon.v1.ApplyStep
+	1,  // 16: argon.v1.ApplyResponse.resource:type_name -> argon.v1.ResourceRef
+	0,  // 17: argon.v1.PruneRequest.files:type_name -> argon.v1.ManifestFile
+	22, // 18: argon.v1.PruneRequest.selector:type_name -> argon.v1.PruneRequest.SelectorEntry
+	0,  // 19: argon.v1.ConvertComposeRequest.files:type_name -> argon.v1.ManifestFile
+	0,  // 20: argon.v1.ConvertComposeResponse.manifest:type_name -> argon.v1.ManifestFile
+	23, // 21: argon.v1.ConvertComposeResponse.selector:type_name -> argon.v1.ConvertComposeResponse.SelectorEntry
+	24, // 22: argon.v1.Resource.labels:type_name -> argon.v1.Resource.LabelsEntry
+	25, // 23: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	14, // 24: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	15, // 25: argon.v1.WatchResourcesRequest.query:type_name -> argon.v1.ListResourcesRequest
+	14, // 26: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	27, // 27: argon.v1.ManifestFile.PullPoliciesEntry.value:type_name -> argon.v1.PullPolicy
+	6,  // 28: argon.v1.ResourceService.PlanApply:input_type -> argon.v1.PlanApplyRequest
+	8,  // 29: argon.v1.ResourceService.Apply:input_type -> argon.v1.ApplyRequest
+	10, // 30: argon.v1.ResourceService.Prune:input_type -> argon.v1.PruneRequest
+	12, // 31: argon.v1.ResourceService.ConvertCompose:input_type -> argon.v1.ConvertComposeRequest
+	15, // 32: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	17, // 33: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 34: argon.v1.ResourceService.PlanApply:output_type -> argon.v1.PlanApplyResponse
+	9,  // 35: argon.v1.ResourceService.Apply:output_type -> argon.v1.ApplyResponse
+	11, // 36: argon.v1.ResourceService.Prune:output_type -> argon.v1.PruneResponse
+	13, // 37: argon.v1.ResourceService.ConvertCompose:output_type -> argon.v1.ConvertComposeResponse
+	16, // 38: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	18, // 39: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	34, // [34:40] is the sub-list for method output_type
+	28, // [28:34] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -1304,6 +1589,7 @@ func file_argon_v1_resource_service_proto_init() {
 		return
 	}
 	file_argon_v1_app_proto_init()
+	file_argon_v1_image_proto_init()
 	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1311,7 +1597,7 @@ func file_argon_v1_resource_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_resource_service_proto_rawDesc), len(file_argon_v1_resource_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

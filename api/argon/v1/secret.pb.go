@@ -29,7 +29,9 @@ type Secret struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The last value is the current one. Earlier values are kept while instances use them.
-	Values        []*SecretValue `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
+	Values []*SecretValue `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
+	// Set if the secret holds the password for a container registry. See ImageService.SetRegistry.
+	Registry      *Registry `protobuf:"bytes,3,opt,name=registry,proto3" json:"registry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,6 +76,13 @@ func (x *Secret) GetMeta() *Meta {
 func (x *Secret) GetValues() []*SecretValue {
 	if x != nil {
 		return x.Values
+	}
+	return nil
+}
+
+func (x *Secret) GetRegistry() *Registry {
+	if x != nil {
+		return x.Registry
 	}
 	return nil
 }
@@ -150,21 +159,101 @@ func (x *SecretValue) GetCiphertext() []byte {
 	return nil
 }
 
+// Registry describes how a project's images are pulled from a container registry.
+type Registry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The host name, with an optional port.
+	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	// Empty for anonymous access.
+	Username string `protobuf:"bytes,2,opt,name=username,proto3" json:"username,omitempty"`
+	// CA certificates that are trusted for this registry, in addition to the system roots.
+	CaPem string `protobuf:"bytes,3,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
+	// Allow plain HTTP, which exposes the password and the images to the network.
+	PlainHttp     bool `protobuf:"varint,4,opt,name=plain_http,json=plainHttp,proto3" json:"plain_http,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Registry) Reset() {
+	*x = Registry{}
+	mi := &file_argon_v1_secret_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Registry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Registry) ProtoMessage() {}
+
+func (x *Registry) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_secret_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Registry.ProtoReflect.Descriptor instead.
+func (*Registry) Descriptor() ([]byte, []int) {
+	return file_argon_v1_secret_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Registry) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *Registry) GetUsername() string {
+	if x != nil {
+		return x.Username
+	}
+	return ""
+}
+
+func (x *Registry) GetCaPem() string {
+	if x != nil {
+		return x.CaPem
+	}
+	return ""
+}
+
+func (x *Registry) GetPlainHttp() bool {
+	if x != nil {
+		return x.PlainHttp
+	}
+	return false
+}
+
 var File_argon_v1_secret_proto protoreflect.FileDescriptor
 
 const file_argon_v1_secret_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/secret.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"[\n" +
+	"\x15argon/v1/secret.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8b\x01\n" +
 	"\x06Secret\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12-\n" +
-	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\"\x95\x01\n" +
+	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\x12.\n" +
+	"\bregistry\x18\x03 \x01(\v2\x12.argon.v1.RegistryR\bregistry\"\x95\x01\n" +
 	"\vSecretValue\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x15\n" +
 	"\x06key_id\x18\x03 \x01(\tR\x05keyId\x12#\n" +
 	"\n" +
 	"ciphertext\x18\x04 \x01(\fB\x03\x80\x01\x01R\n" +
-	"ciphertextB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"ciphertext\"p\n" +
+	"\bRegistry\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x1a\n" +
+	"\busername\x18\x02 \x01(\tR\busername\x12\x15\n" +
+	"\x06ca_pem\x18\x03 \x01(\tR\x05caPem\x12\x1d\n" +
+	"\n" +
+	"plain_http\x18\x04 \x01(\bR\tplainHttpB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_secret_proto_rawDescOnce sync.Once
@@ -178,22 +267,24 @@ func file_argon_v1_secret_proto_rawDescGZIP() []byte {
 	return file_argon_v1_secret_proto_rawDescData
 }
 
-var file_argon_v1_secret_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_argon_v1_secret_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_argon_v1_secret_proto_goTypes = []any{
 	(*Secret)(nil),                // 0: argon.v1.Secret
 	(*SecretValue)(nil),           // 1: argon.v1.SecretValue
-	(*Meta)(nil),                  // 2: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 3: google.protobuf.Timestamp
+	(*Registry)(nil),              // 2: argon.v1.Registry
+	(*Meta)(nil),                  // 3: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
 }
 var file_argon_v1_secret_proto_depIdxs = []int32{
-	2, // 0: argon.v1.Secret.meta:type_name -> argon.v1.Meta
+	3, // 0: argon.v1.Secret.meta:type_name -> argon.v1.Meta
 	1, // 1: argon.v1.Secret.values:type_name -> argon.v1.SecretValue
-	3, // 2: argon.v1.SecretValue.since:type_name -> google.protobuf.Timestamp
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	2, // 2: argon.v1.Secret.registry:type_name -> argon.v1.Registry
+	4, // 3: argon.v1.SecretValue.since:type_name -> google.protobuf.Timestamp
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_secret_proto_init() }
@@ -208,7 +299,7 @@ func file_argon_v1_secret_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_secret_proto_rawDesc), len(file_argon_v1_secret_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -89,11 +89,16 @@ func (x *SecretView) GetMachines() []string {
 type SetSecretRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 1 byte to 64 KiB.
+	// At most 64 KiB.
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// The meta.revision at which the record was read. The request fails if the record has changed
 	// since. 0 skips the check.
-	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Labels to set and to remove.
+	Labels       map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	RemoveLabels []string          `protobuf:"bytes,11,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
+	// Accept an empty value, which is otherwise treated as a mistake.
+	AllowEmpty    bool `protobuf:"varint,12,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -147,6 +152,27 @@ func (x *SetSecretRequest) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *SetSecretRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *SetSecretRequest) GetRemoveLabels() []string {
+	if x != nil {
+		return x.RemoveLabels
+	}
+	return nil
+}
+
+func (x *SetSecretRequest) GetAllowEmpty() bool {
+	if x != nil {
+		return x.AllowEmpty
+	}
+	return false
 }
 
 type SetSecretResponse struct {
@@ -729,11 +755,19 @@ const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"SecretView\x12(\n" +
 	"\x06secret\x18\x01 \x01(\v2\x10.argon.v1.SecretR\x06secret\x12\x12\n" +
 	"\x04apps\x18\x02 \x03(\tR\x04apps\x12\x1a\n" +
-	"\bmachines\x18\x03 \x03(\tR\bmachines\"]\n" +
+	"\bmachines\x18\x03 \x03(\tR\bmachines\"\x9e\x02\n" +
 	"\x10SetSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\x05value\x18\x02 \x01(\fB\x03\x80\x01\x01R\x05value\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"_\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\x12>\n" +
+	"\x06labels\x18\n" +
+	" \x03(\v2&.argon.v1.SetSecretRequest.LabelsEntryR\x06labels\x12#\n" +
+	"\rremove_labels\x18\v \x03(\tR\fremoveLabels\x12\x1f\n" +
+	"\vallow_empty\x18\f \x01(\bR\n" +
+	"allowEmpty\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"_\n" +
 	"\x11SetSecretResponse\x12,\n" +
 	"\x06secret\x18\x01 \x01(\v2\x14.argon.v1.SecretViewR\x06secret\x12\x1c\n" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\"q\n" +
@@ -795,7 +829,7 @@ func file_argon_v1_secret_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_secret_service_proto_rawDescData
 }
 
-var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_argon_v1_secret_service_proto_goTypes = []any{
 	(*SecretView)(nil),               // 0: argon.v1.SecretView
 	(*SetSecretRequest)(nil),         // 1: argon.v1.SetSecretRequest
@@ -810,29 +844,31 @@ var file_argon_v1_secret_service_proto_goTypes = []any{
 	(*FetchSecretKeyResponse)(nil),   // 10: argon.v1.FetchSecretKeyResponse
 	(*FetchSecretValueRequest)(nil),  // 11: argon.v1.FetchSecretValueRequest
 	(*FetchSecretValueResponse)(nil), // 12: argon.v1.FetchSecretValueResponse
-	(*Secret)(nil),                   // 13: argon.v1.Secret
+	nil,                              // 13: argon.v1.SetSecretRequest.LabelsEntry
+	(*Secret)(nil),                   // 14: argon.v1.Secret
 }
 var file_argon_v1_secret_service_proto_depIdxs = []int32{
-	13, // 0: argon.v1.SecretView.secret:type_name -> argon.v1.Secret
-	0,  // 1: argon.v1.SetSecretResponse.secret:type_name -> argon.v1.SecretView
-	0,  // 2: argon.v1.ListSecretsResponse.secrets:type_name -> argon.v1.SecretView
-	1,  // 3: argon.v1.SecretService.SetSecret:input_type -> argon.v1.SetSecretRequest
-	3,  // 4: argon.v1.SecretService.ListSecrets:input_type -> argon.v1.ListSecretsRequest
-	5,  // 5: argon.v1.SecretService.RemoveSecret:input_type -> argon.v1.RemoveSecretRequest
-	7,  // 6: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
-	9,  // 7: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
-	11, // 8: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
-	2,  // 9: argon.v1.SecretService.SetSecret:output_type -> argon.v1.SetSecretResponse
-	4,  // 10: argon.v1.SecretService.ListSecrets:output_type -> argon.v1.ListSecretsResponse
-	6,  // 11: argon.v1.SecretService.RemoveSecret:output_type -> argon.v1.RemoveSecretResponse
-	8,  // 12: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
-	10, // 13: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
-	12, // 14: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
-	9,  // [9:15] is the sub-list for method output_type
-	3,  // [3:9] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	14, // 0: argon.v1.SecretView.secret:type_name -> argon.v1.Secret
+	13, // 1: argon.v1.SetSecretRequest.labels:type_name -> argon.v1.SetSecretRequest.LabelsEntry
+	0,  // 2: argon.v1.SetSecretResponse.secret:type_name -> argon.v1.SecretView
+	0,  // 3: argon.v1.ListSecretsResponse.secrets:type_name -> argon.v1.SecretView
+	1,  // 4: argon.v1.SecretService.SetSecret:input_type -> argon.v1.SetSecretRequest
+	3,  // 5: argon.v1.SecretService.ListSecrets:input_type -> argon.v1.ListSecretsRequest
+	5,  // 6: argon.v1.SecretService.RemoveSecret:input_type -> argon.v1.RemoveSecretRequest
+	7,  // 7: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
+	9,  // 8: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
+	11, // 9: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
+	2,  // 10: argon.v1.SecretService.SetSecret:output_type -> argon.v1.SetSecretResponse
+	4,  // 11: argon.v1.SecretService.ListSecrets:output_type -> argon.v1.ListSecretsResponse
+	6,  // 12: argon.v1.SecretService.RemoveSecret:output_type -> argon.v1.RemoveSecretResponse
+	8,  // 13: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
+	10, // 14: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
+	12, // 15: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
+	10, // [10:16] is the sub-list for method output_type
+	4,  // [4:10] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_secret_service_proto_init() }
@@ -848,7 +884,7 @@ func file_argon_v1_secret_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_secret_service_proto_rawDesc), len(file_argon_v1_secret_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

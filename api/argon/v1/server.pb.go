@@ -218,6 +218,56 @@ func (Architecture) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
 }
 
+// DeviceBus is the bus of a host device.
+type DeviceBus int32
+
+const (
+	DeviceBus_DEVICE_BUS_UNSPECIFIED DeviceBus = 0
+	DeviceBus_DEVICE_BUS_PCI         DeviceBus = 1
+	DeviceBus_DEVICE_BUS_USB         DeviceBus = 2
+)
+
+// Enum value maps for DeviceBus.
+var (
+	DeviceBus_name = map[int32]string{
+		0: "DEVICE_BUS_UNSPECIFIED",
+		1: "DEVICE_BUS_PCI",
+		2: "DEVICE_BUS_USB",
+	}
+	DeviceBus_value = map[string]int32{
+		"DEVICE_BUS_UNSPECIFIED": 0,
+		"DEVICE_BUS_PCI":         1,
+		"DEVICE_BUS_USB":         2,
+	}
+)
+
+func (x DeviceBus) Enum() *DeviceBus {
+	p := new(DeviceBus)
+	*p = x
+	return p
+}
+
+func (x DeviceBus) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DeviceBus) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
+}
+
+func (DeviceBus) Type() protoreflect.EnumType {
+	return &file_argon_v1_server_proto_enumTypes[2]
+}
+
+func (x DeviceBus) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DeviceBus.Descriptor instead.
+func (DeviceBus) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+}
+
 // Role is a function that a server may perform.
 type Role int32
 
@@ -258,11 +308,11 @@ func (x Role) String() string {
 }
 
 func (Role) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[3].Descriptor()
 }
 
 func (Role) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[2]
+	return &file_argon_v1_server_proto_enumTypes[3]
 }
 
 func (x Role) Number() protoreflect.EnumNumber {
@@ -271,7 +321,7 @@ func (x Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Role.Descriptor instead.
 func (Role) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
 }
 
 // VoterRole is a server's role in etcd.
@@ -313,11 +363,11 @@ func (x VoterRole) String() string {
 }
 
 func (VoterRole) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[4].Descriptor()
 }
 
 func (VoterRole) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[3]
+	return &file_argon_v1_server_proto_enumTypes[4]
 }
 
 func (x VoterRole) Number() protoreflect.EnumNumber {
@@ -326,7 +376,7 @@ func (x VoterRole) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VoterRole.Descriptor instead.
 func (VoterRole) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
 }
 
 // CpuLevel is the feature set of a guest's vCPUs: all features of the host, or an x86-64
@@ -376,11 +426,11 @@ func (x CpuLevel) String() string {
 }
 
 func (CpuLevel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[5].Descriptor()
 }
 
 func (CpuLevel) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[4]
+	return &file_argon_v1_server_proto_enumTypes[5]
 }
 
 func (x CpuLevel) Number() protoreflect.EnumNumber {
@@ -389,7 +439,7 @@ func (x CpuLevel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CpuLevel.Descriptor instead.
 func (CpuLevel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
 }
 
 // Acceleration is the way in which a guest's vCPUs are executed.
@@ -436,11 +486,11 @@ func (x Acceleration) String() string {
 }
 
 func (Acceleration) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_server_proto_enumTypes[6].Descriptor()
 }
 
 func (Acceleration) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_proto_enumTypes[5]
+	return &file_argon_v1_server_proto_enumTypes[6]
 }
 
 func (x Acceleration) Number() protoreflect.EnumNumber {
@@ -449,7 +499,67 @@ func (x Acceleration) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Acceleration.Descriptor instead.
 func (Acceleration) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{6}
+}
+
+// HostTraffic is a kind of workload traffic that passes through the host's firewall.
+type HostTraffic int32
+
+const (
+	HostTraffic_HOST_TRAFFIC_UNSPECIFIED HostTraffic = 0
+	// Traffic within a network. The host's firewall sees it only if br_netfilter is enabled.
+	HostTraffic_HOST_TRAFFIC_BRIDGED HostTraffic = 1
+	// DHCP and DNS requests to the gateway.
+	HostTraffic_HOST_TRAFFIC_GATEWAY HostTraffic = 2
+	// VXLAN and WireGuard packets from other servers.
+	HostTraffic_HOST_TRAFFIC_TUNNEL HostTraffic = 3
+	// Traffic between an overlay network and external hosts.
+	HostTraffic_HOST_TRAFFIC_ROUTED HostTraffic = 4
+)
+
+// Enum value maps for HostTraffic.
+var (
+	HostTraffic_name = map[int32]string{
+		0: "HOST_TRAFFIC_UNSPECIFIED",
+		1: "HOST_TRAFFIC_BRIDGED",
+		2: "HOST_TRAFFIC_GATEWAY",
+		3: "HOST_TRAFFIC_TUNNEL",
+		4: "HOST_TRAFFIC_ROUTED",
+	}
+	HostTraffic_value = map[string]int32{
+		"HOST_TRAFFIC_UNSPECIFIED": 0,
+		"HOST_TRAFFIC_BRIDGED":     1,
+		"HOST_TRAFFIC_GATEWAY":     2,
+		"HOST_TRAFFIC_TUNNEL":      3,
+		"HOST_TRAFFIC_ROUTED":      4,
+	}
+)
+
+func (x HostTraffic) Enum() *HostTraffic {
+	p := new(HostTraffic)
+	*p = x
+	return p
+}
+
+func (x HostTraffic) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HostTraffic) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_server_proto_enumTypes[7].Descriptor()
+}
+
+func (HostTraffic) Type() protoreflect.EnumType {
+	return &file_argon_v1_server_proto_enumTypes[7]
+}
+
+func (x HostTraffic) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HostTraffic.Descriptor instead.
+func (HostTraffic) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
 }
 
 type Server struct {
@@ -543,9 +653,17 @@ type Server struct {
 	// fails over while the flag is set.
 	Unfenced bool `protobuf:"varint,59,opt,name=unfenced,proto3" json:"unfenced,omitempty"`
 	// The architecture of the server's CPUs. Unspecified means x86-64.
-	Architecture  Architecture `protobuf:"varint,60,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Architecture Architecture `protobuf:"varint,60,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
+	// The host resources that can be dedicated to a machine.
+	Inventory *HostInventory `protobuf:"bytes,73,opt,name=inventory,proto3" json:"inventory,omitempty"`
+	// The private IPv4 subnets that the host has routes to. Automatic subnets avoid them.
+	HostRoutes []string `protobuf:"bytes,74,rep,name=host_routes,json=hostRoutes,proto3" json:"host_routes,omitempty"`
+	// The MTU of the device that has the server's address, or 0 if it is unknown.
+	LinkMtu uint32 `protobuf:"varint,75,opt,name=link_mtu,json=linkMtu,proto3" json:"link_mtu,omitempty"`
+	// The traffic of workloads that the host's own firewall drops.
+	FirewallConflicts []*HostFirewallConflict `protobuf:"bytes,76,rep,name=firewall_conflicts,json=firewallConflicts,proto3" json:"firewall_conflicts,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Server) Reset() {
@@ -879,6 +997,259 @@ func (x *Server) GetArchitecture() Architecture {
 	return Architecture_ARCHITECTURE_UNSPECIFIED
 }
 
+func (x *Server) GetInventory() *HostInventory {
+	if x != nil {
+		return x.Inventory
+	}
+	return nil
+}
+
+func (x *Server) GetHostRoutes() []string {
+	if x != nil {
+		return x.HostRoutes
+	}
+	return nil
+}
+
+func (x *Server) GetLinkMtu() uint32 {
+	if x != nil {
+		return x.LinkMtu
+	}
+	return 0
+}
+
+func (x *Server) GetFirewallConflicts() []*HostFirewallConflict {
+	if x != nil {
+		return x.FirewallConflicts
+	}
+	return nil
+}
+
+// HostInventory lists the resources of a host that can be dedicated to a machine.
+type HostInventory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The online CPUs, in the list format of cpuset(7).
+	Cpuset    string       `protobuf:"bytes,1,opt,name=cpuset,proto3" json:"cpuset,omitempty"`
+	HugePages []*HugePages `protobuf:"bytes,2,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty"`
+	// At most 256 devices. Bridges, hubs and system peripherals are omitted.
+	Devices       []*HostDevice `protobuf:"bytes,3,rep,name=devices,proto3" json:"devices,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostInventory) Reset() {
+	*x = HostInventory{}
+	mi := &file_argon_v1_server_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostInventory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostInventory) ProtoMessage() {}
+
+func (x *HostInventory) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostInventory.ProtoReflect.Descriptor instead.
+func (*HostInventory) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *HostInventory) GetCpuset() string {
+	if x != nil {
+		return x.Cpuset
+	}
+	return ""
+}
+
+func (x *HostInventory) GetHugePages() []*HugePages {
+	if x != nil {
+		return x.HugePages
+	}
+	return nil
+}
+
+func (x *HostInventory) GetDevices() []*HostDevice {
+	if x != nil {
+		return x.Devices
+	}
+	return nil
+}
+
+// HugePages is the memory that a host has reserved for huge pages of one size.
+type HugePages struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	PageBytes     uint64                 `protobuf:"varint,1,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
+	TotalBytes    uint64                 `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HugePages) Reset() {
+	*x = HugePages{}
+	mi := &file_argon_v1_server_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HugePages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HugePages) ProtoMessage() {}
+
+func (x *HugePages) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
+func (*HugePages) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HugePages) GetPageBytes() uint64 {
+	if x != nil {
+		return x.PageBytes
+	}
+	return 0
+}
+
+func (x *HugePages) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+// HostDevice is a PCI or USB device of a host.
+type HostDevice struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Bus   DeviceBus              `protobuf:"varint,1,opt,name=bus,proto3,enum=argon.v1.DeviceBus" json:"bus,omitempty"`
+	// The name in sysfs: a PCI address such as "0000:01:00.0", or a USB port such as "1-2.3".
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// The vendor and product IDs, such as "10de:2204".
+	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	// The PCI class or the USB product name.
+	Description string `protobuf:"bytes,4,opt,name=description,proto3" json:"description,omitempty"`
+	// The kernel driver of a PCI device.
+	Driver string `protobuf:"bytes,5,opt,name=driver,proto3" json:"driver,omitempty"`
+	// The IOMMU group of a PCI device. Empty if it has none.
+	IommuGroup string `protobuf:"bytes,6,opt,name=iommu_group,json=iommuGroup,proto3" json:"iommu_group,omitempty"`
+	// The addresses of the PCI device's other functions in the same IOMMU group. They are passed
+	// through with the device, and are not listed separately.
+	Functions []string `protobuf:"bytes,7,rep,name=functions,proto3" json:"functions,omitempty"`
+	// Why the device cannot be passed through. Empty if it can.
+	Problem       string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostDevice) Reset() {
+	*x = HostDevice{}
+	mi := &file_argon_v1_server_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostDevice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostDevice) ProtoMessage() {}
+
+func (x *HostDevice) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostDevice.ProtoReflect.Descriptor instead.
+func (*HostDevice) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *HostDevice) GetBus() DeviceBus {
+	if x != nil {
+		return x.Bus
+	}
+	return DeviceBus_DEVICE_BUS_UNSPECIFIED
+}
+
+func (x *HostDevice) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *HostDevice) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *HostDevice) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *HostDevice) GetDriver() string {
+	if x != nil {
+		return x.Driver
+	}
+	return ""
+}
+
+func (x *HostDevice) GetIommuGroup() string {
+	if x != nil {
+		return x.IommuGroup
+	}
+	return ""
+}
+
+func (x *HostDevice) GetFunctions() []string {
+	if x != nil {
+		return x.Functions
+	}
+	return nil
+}
+
+func (x *HostDevice) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 // HostNic is a NIC of a server's host.
 type HostNic struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -893,7 +1264,7 @@ type HostNic struct {
 
 func (x *HostNic) Reset() {
 	*x = HostNic{}
-	mi := &file_argon_v1_server_proto_msgTypes[1]
+	mi := &file_argon_v1_server_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +1276,7 @@ func (x *HostNic) String() string {
 func (*HostNic) ProtoMessage() {}
 
 func (x *HostNic) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[1]
+	mi := &file_argon_v1_server_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +1289,7 @@ func (x *HostNic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostNic.ProtoReflect.Descriptor instead.
 func (*HostNic) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HostNic) GetName() string {
@@ -956,7 +1327,7 @@ type Encryption struct {
 
 func (x *Encryption) Reset() {
 	*x = Encryption{}
-	mi := &file_argon_v1_server_proto_msgTypes[2]
+	mi := &file_argon_v1_server_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -968,7 +1339,7 @@ func (x *Encryption) String() string {
 func (*Encryption) ProtoMessage() {}
 
 func (x *Encryption) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[2]
+	mi := &file_argon_v1_server_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -981,7 +1352,7 @@ func (x *Encryption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Encryption.ProtoReflect.Descriptor instead.
 func (*Encryption) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Encryption) GetPublicKey() string {
@@ -1027,7 +1398,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_argon_v1_server_proto_msgTypes[3]
+	mi := &file_argon_v1_server_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1410,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[3]
+	mi := &file_argon_v1_server_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1423,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Disk) GetPath() string {
@@ -1128,7 +1499,7 @@ type DiskUsage struct {
 
 func (x *DiskUsage) Reset() {
 	*x = DiskUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[4]
+	mi := &file_argon_v1_server_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1140,7 +1511,7 @@ func (x *DiskUsage) String() string {
 func (*DiskUsage) ProtoMessage() {}
 
 func (x *DiskUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[4]
+	mi := &file_argon_v1_server_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1153,7 +1524,7 @@ func (x *DiskUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskUsage.ProtoReflect.Descriptor instead.
 func (*DiskUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DiskUsage) GetName() string {
@@ -1205,7 +1576,7 @@ type ClosedPort struct {
 
 func (x *ClosedPort) Reset() {
 	*x = ClosedPort{}
-	mi := &file_argon_v1_server_proto_msgTypes[5]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1217,7 +1588,7 @@ func (x *ClosedPort) String() string {
 func (*ClosedPort) ProtoMessage() {}
 
 func (x *ClosedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[5]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1230,7 +1601,7 @@ func (x *ClosedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClosedPort.ProtoReflect.Descriptor instead.
 func (*ClosedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ClosedPort) GetPort() uint32 {
@@ -1281,7 +1652,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_argon_v1_server_proto_msgTypes[6]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1664,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[6]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1677,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Drain) GetSince() *timestamppb.Timestamp {
@@ -1357,7 +1728,7 @@ type ServerStop struct {
 
 func (x *ServerStop) Reset() {
 	*x = ServerStop{}
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1369,7 +1740,7 @@ func (x *ServerStop) String() string {
 func (*ServerStop) ProtoMessage() {}
 
 func (x *ServerStop) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1382,7 +1753,7 @@ func (x *ServerStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStop.ProtoReflect.Descriptor instead.
 func (*ServerStop) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ServerStop) GetRunId() string {
@@ -1415,7 +1786,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1798,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1811,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Lease) GetServerId() string {
@@ -1504,7 +1875,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_argon_v1_server_proto_msgTypes[9]
+	mi := &file_argon_v1_server_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1516,7 +1887,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[9]
+	mi := &file_argon_v1_server_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1529,7 +1900,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Usage) GetServerId() string {
@@ -1626,7 +1997,7 @@ type ShareUsage struct {
 
 func (x *ShareUsage) Reset() {
 	*x = ShareUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[10]
+	mi := &file_argon_v1_server_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1638,7 +2009,7 @@ func (x *ShareUsage) String() string {
 func (*ShareUsage) ProtoMessage() {}
 
 func (x *ShareUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[10]
+	mi := &file_argon_v1_server_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1651,7 +2022,7 @@ func (x *ShareUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareUsage.ProtoReflect.Descriptor instead.
 func (*ShareUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ShareUsage) GetName() string {
@@ -1707,7 +2078,7 @@ type WorkloadUsage struct {
 
 func (x *WorkloadUsage) Reset() {
 	*x = WorkloadUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[11]
+	mi := &file_argon_v1_server_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +2090,7 @@ func (x *WorkloadUsage) String() string {
 func (*WorkloadUsage) ProtoMessage() {}
 
 func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[11]
+	mi := &file_argon_v1_server_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +2103,7 @@ func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadUsage.ProtoReflect.Descriptor instead.
 func (*WorkloadUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WorkloadUsage) GetMachineId() string {
@@ -1770,11 +2141,83 @@ func (x *WorkloadUsage) GetWrittenBytesPerSecond() uint64 {
 	return 0
 }
 
+// HostFirewallConflict describes traffic of workloads that another firewall on the host drops.
+type HostFirewallConflict struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Traffic HostTraffic            `protobuf:"varint,1,opt,name=traffic,proto3,enum=argon.v1.HostTraffic" json:"traffic,omitempty"`
+	// The chain that drops the traffic, such as "inet filter forward".
+	Chain string `protobuf:"bytes,2,opt,name=chain,proto3" json:"chain,omitempty"`
+	// A command that allows the traffic when it is run on the host.
+	Command string `protobuf:"bytes,3,opt,name=command,proto3" json:"command,omitempty"`
+	// The networks that are affected.
+	NetworkIds    []string `protobuf:"bytes,4,rep,name=network_ids,json=networkIds,proto3" json:"network_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostFirewallConflict) Reset() {
+	*x = HostFirewallConflict{}
+	mi := &file_argon_v1_server_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostFirewallConflict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostFirewallConflict) ProtoMessage() {}
+
+func (x *HostFirewallConflict) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostFirewallConflict.ProtoReflect.Descriptor instead.
+func (*HostFirewallConflict) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *HostFirewallConflict) GetTraffic() HostTraffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return HostTraffic_HOST_TRAFFIC_UNSPECIFIED
+}
+
+func (x *HostFirewallConflict) GetChain() string {
+	if x != nil {
+		return x.Chain
+	}
+	return ""
+}
+
+func (x *HostFirewallConflict) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *HostFirewallConflict) GetNetworkIds() []string {
+	if x != nil {
+		return x.NetworkIds
+	}
+	return nil
+}
+
 var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\r\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x97\x0f\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -1824,7 +2267,33 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x05roles\x189 \x03(\x0e2\x0e.argon.v1.RoleR\x05roles\x128\n" +
 	"\fcapabilities\x18: \x03(\x0e2\x14.argon.v1.CapabilityR\fcapabilities\x12\x1a\n" +
 	"\bunfenced\x18; \x01(\bR\bunfenced\x12:\n" +
-	"\farchitecture\x18< \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitectureJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"I\n" +
+	"\farchitecture\x18< \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitecture\x125\n" +
+	"\tinventory\x18I \x01(\v2\x17.argon.v1.HostInventoryR\tinventory\x12\x1f\n" +
+	"\vhost_routes\x18J \x03(\tR\n" +
+	"hostRoutes\x12\x19\n" +
+	"\blink_mtu\x18K \x01(\rR\alinkMtu\x12M\n" +
+	"\x12firewall_conflicts\x18L \x03(\v2\x1e.argon.v1.HostFirewallConflictR\x11firewallConflictsJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"\x8b\x01\n" +
+	"\rHostInventory\x12\x16\n" +
+	"\x06cpuset\x18\x01 \x01(\tR\x06cpuset\x122\n" +
+	"\n" +
+	"huge_pages\x18\x02 \x03(\v2\x13.argon.v1.HugePagesR\thugePages\x12.\n" +
+	"\adevices\x18\x03 \x03(\v2\x14.argon.v1.HostDeviceR\adevices\"K\n" +
+	"\tHugePages\x12\x1d\n" +
+	"\n" +
+	"page_bytes\x18\x01 \x01(\x04R\tpageBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x02 \x01(\x04R\n" +
+	"totalBytes\"\xf0\x01\n" +
+	"\n" +
+	"HostDevice\x12%\n" +
+	"\x03bus\x18\x01 \x01(\x0e2\x13.argon.v1.DeviceBusR\x03bus\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\x12 \n" +
+	"\vdescription\x18\x04 \x01(\tR\vdescription\x12\x16\n" +
+	"\x06driver\x18\x05 \x01(\tR\x06driver\x12\x1f\n" +
+	"\viommu_group\x18\x06 \x01(\tR\n" +
+	"iommuGroup\x12\x1c\n" +
+	"\tfunctions\x18\a \x03(\tR\tfunctions\x12\x18\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\"I\n" +
 	"\aHostNic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12\x18\n" +
@@ -1906,7 +2375,13 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"cpuPercent\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x127\n" +
 	"\x18network_bytes_per_second\x18\x04 \x01(\x04R\x15networkBytesPerSecond\x127\n" +
-	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond*\xf0\x04\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x04R\x15writtenBytesPerSecond\"\x98\x01\n" +
+	"\x14HostFirewallConflict\x12/\n" +
+	"\atraffic\x18\x01 \x01(\x0e2\x15.argon.v1.HostTrafficR\atraffic\x12\x14\n" +
+	"\x05chain\x18\x02 \x01(\tR\x05chain\x12\x18\n" +
+	"\acommand\x18\x03 \x01(\tR\acommand\x12\x1f\n" +
+	"\vnetwork_ids\x18\x04 \x03(\tR\n" +
+	"networkIds*\xf0\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -1943,7 +2418,11 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x14ARCHITECTURE_SPARC64\x10\x06\x12\x14\n" +
 	"\x10ARCHITECTURE_PPC\x10\a\x12\x15\n" +
 	"\x11ARCHITECTURE_HPPA\x10\b\x12\x16\n" +
-	"\x12ARCHITECTURE_ALPHA\x10\t*M\n" +
+	"\x12ARCHITECTURE_ALPHA\x10\t*O\n" +
+	"\tDeviceBus\x12\x1a\n" +
+	"\x16DEVICE_BUS_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eDEVICE_BUS_PCI\x10\x01\x12\x12\n" +
+	"\x0eDEVICE_BUS_USB\x10\x02*M\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_COMPUTE\x10\x01\x12\x0e\n" +
@@ -1967,7 +2446,13 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x10ACCELERATION_KVM\x10\x01\x12\x14\n" +
 	"\x10ACCELERATION_TCG\x10\x02\x12\x15\n" +
 	"\x11ACCELERATION_HOST\x10\x03\x12\x14\n" +
-	"\x10ACCELERATION_XEN\x10\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x10ACCELERATION_XEN\x10\x04*\x91\x01\n" +
+	"\vHostTraffic\x12\x1c\n" +
+	"\x18HOST_TRAFFIC_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14HOST_TRAFFIC_BRIDGED\x10\x01\x12\x18\n" +
+	"\x14HOST_TRAFFIC_GATEWAY\x10\x02\x12\x17\n" +
+	"\x13HOST_TRAFFIC_TUNNEL\x10\x03\x12\x17\n" +
+	"\x13HOST_TRAFFIC_ROUTED\x10\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_server_proto_rawDescOnce sync.Once
@@ -1981,64 +2466,76 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_proto_rawDescData
 }
 
-var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_argon_v1_server_proto_goTypes = []any{
 	(Capability)(0),               // 0: argon.v1.Capability
 	(Architecture)(0),             // 1: argon.v1.Architecture
-	(Role)(0),                     // 2: argon.v1.Role
-	(VoterRole)(0),                // 3: argon.v1.VoterRole
-	(CpuLevel)(0),                 // 4: argon.v1.CpuLevel
-	(Acceleration)(0),             // 5: argon.v1.Acceleration
-	(*Server)(nil),                // 6: argon.v1.Server
-	(*HostNic)(nil),               // 7: argon.v1.HostNic
-	(*Encryption)(nil),            // 8: argon.v1.Encryption
-	(*Disk)(nil),                  // 9: argon.v1.Disk
-	(*DiskUsage)(nil),             // 10: argon.v1.DiskUsage
-	(*ClosedPort)(nil),            // 11: argon.v1.ClosedPort
-	(*Drain)(nil),                 // 12: argon.v1.Drain
-	(*ServerStop)(nil),            // 13: argon.v1.ServerStop
-	(*Lease)(nil),                 // 14: argon.v1.Lease
-	(*Usage)(nil),                 // 15: argon.v1.Usage
-	(*ShareUsage)(nil),            // 16: argon.v1.ShareUsage
-	(*WorkloadUsage)(nil),         // 17: argon.v1.WorkloadUsage
-	(*Meta)(nil),                  // 18: argon.v1.Meta
-	(*Resources)(nil),             // 19: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 22: argon.v1.ReplicaUsage
+	(DeviceBus)(0),                // 2: argon.v1.DeviceBus
+	(Role)(0),                     // 3: argon.v1.Role
+	(VoterRole)(0),                // 4: argon.v1.VoterRole
+	(CpuLevel)(0),                 // 5: argon.v1.CpuLevel
+	(Acceleration)(0),             // 6: argon.v1.Acceleration
+	(HostTraffic)(0),              // 7: argon.v1.HostTraffic
+	(*Server)(nil),                // 8: argon.v1.Server
+	(*HostInventory)(nil),         // 9: argon.v1.HostInventory
+	(*HugePages)(nil),             // 10: argon.v1.HugePages
+	(*HostDevice)(nil),            // 11: argon.v1.HostDevice
+	(*HostNic)(nil),               // 12: argon.v1.HostNic
+	(*Encryption)(nil),            // 13: argon.v1.Encryption
+	(*Disk)(nil),                  // 14: argon.v1.Disk
+	(*DiskUsage)(nil),             // 15: argon.v1.DiskUsage
+	(*ClosedPort)(nil),            // 16: argon.v1.ClosedPort
+	(*Drain)(nil),                 // 17: argon.v1.Drain
+	(*ServerStop)(nil),            // 18: argon.v1.ServerStop
+	(*Lease)(nil),                 // 19: argon.v1.Lease
+	(*Usage)(nil),                 // 20: argon.v1.Usage
+	(*ShareUsage)(nil),            // 21: argon.v1.ShareUsage
+	(*WorkloadUsage)(nil),         // 22: argon.v1.WorkloadUsage
+	(*HostFirewallConflict)(nil),  // 23: argon.v1.HostFirewallConflict
+	(*Meta)(nil),                  // 24: argon.v1.Meta
+	(*Resources)(nil),             // 25: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 27: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 28: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	18, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
-	3,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	19, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	19, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
-	5,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
-	12, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
-	13, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
-	20, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
-	9,  // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
-	11, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
-	8,  // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	7,  // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
-	4,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
-	2,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
+	24, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	4,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
+	25, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	25, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	6,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
+	17, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
+	18, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
+	26, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	14, // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
+	16, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
+	13, // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
+	12, // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
+	5,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
+	3,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
 	0,  // 14: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
 	1,  // 15: argon.v1.Server.architecture:type_name -> argon.v1.Architecture
-	20, // 16: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	20, // 17: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	20, // 18: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	21, // 19: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	20, // 20: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	22, // 21: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	17, // 22: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	10, // 23: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	16, // 24: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	9,  // 16: argon.v1.Server.inventory:type_name -> argon.v1.HostInventory
+	23, // 17: argon.v1.Server.firewall_conflicts:type_name -> argon.v1.HostFirewallConflict
+	10, // 18: argon.v1.HostInventory.huge_pages:type_name -> argon.v1.HugePages
+	11, // 19: argon.v1.HostInventory.devices:type_name -> argon.v1.HostDevice
+	2,  // 20: argon.v1.HostDevice.bus:type_name -> argon.v1.DeviceBus
+	26, // 21: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	26, // 22: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	26, // 23: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	27, // 24: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	26, // 25: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	28, // 26: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	22, // 27: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	15, // 28: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	21, // 29: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
+	7,  // 30: argon.v1.HostFirewallConflict.traffic:type_name -> argon.v1.HostTraffic
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -2053,8 +2550,8 @@ func file_argon_v1_server_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   12,
+			NumEnums:      8,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2285,6 +2285,87 @@ func (x *ActivateServerResponse) GetServer() *ServerView {
 	return nil
 }
 
+type GetNicCountersRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNicCountersRequest) Reset() {
+	*x = GetNicCountersRequest{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNicCountersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNicCountersRequest) ProtoMessage() {}
+
+func (x *GetNicCountersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNicCountersRequest.ProtoReflect.Descriptor instead.
+func (*GetNicCountersRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{35}
+}
+
+type GetNicCountersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of dropped packets, by the name of the NIC's device on the host.
+	SpoofedPackets map[string]uint64 `protobuf:"bytes,1,rep,name=spoofed_packets,json=spoofedPackets,proto3" json:"spoofed_packets,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *GetNicCountersResponse) Reset() {
+	*x = GetNicCountersResponse{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNicCountersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNicCountersResponse) ProtoMessage() {}
+
+func (x *GetNicCountersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNicCountersResponse.ProtoReflect.Descriptor instead.
+func (*GetNicCountersResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *GetNicCountersResponse) GetSpoofedPackets() map[string]uint64 {
+	if x != nil {
+		return x.SpoofedPackets
+	}
+	return nil
+}
+
 var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
@@ -2455,7 +2536,13 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\xba\v\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\x17\n" +
+	"\x15GetNicCountersRequest\"\xba\x01\n" +
+	"\x16GetNicCountersResponse\x12]\n" +
+	"\x0fspoofed_packets\x18\x01 \x03(\v24.argon.v1.GetNicCountersResponse.SpoofedPacketsEntryR\x0espoofedPackets\x1aA\n" +
+	"\x13SpoofedPacketsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x012\xa1\f\n" +
 	"\rServerService\x12b\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\x06server\x10\x01\x18\x01 \x018\x04@\x01\x12\\\n" +
@@ -2482,7 +2569,9 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\bDiagnose\x12\x19.argon.v1.DiagnoseRequest\x1a\x1a.argon.v1.DiagnoseResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\x03\x18\x018\x02@\x040\x01\x12Z\n" +
 	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06server\x10\x01\x18\x018\x02@\x01\x12T\n" +
+	"\x06server\x10\x01\x18\x018\x02@\x01\x12e\n" +
+	"\x0eGetNicCounters\x12\x1f.argon.v1.GetNicCountersRequest\x1a .argon.v1.GetNicCountersResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x01\x18\x03\x12T\n" +
 	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\a\x18\x018\x02@\x04\x12T\n" +
 	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
@@ -2500,7 +2589,7 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_argon_v1_server_service_proto_goTypes = []any{
 	(*AddDiskRequest)(nil),           // 0: argon.v1.AddDiskRequest
 	(*AddDiskResponse)(nil),          // 1: argon.v1.AddDiskResponse
@@ -2537,33 +2626,36 @@ var file_argon_v1_server_service_proto_goTypes = []any{
 	(*DrainServerResponse)(nil),      // 32: argon.v1.DrainServerResponse
 	(*ActivateServerRequest)(nil),    // 33: argon.v1.ActivateServerRequest
 	(*ActivateServerResponse)(nil),   // 34: argon.v1.ActivateServerResponse
-	nil,                              // 35: argon.v1.SetServerRequest.LabelsEntry
-	(*Hint)(nil),                     // 36: argon.v1.Hint
-	(*Disk)(nil),                     // 37: argon.v1.Disk
-	(*DiskUsage)(nil),                // 38: argon.v1.DiskUsage
-	(CephDiskPhase)(0),               // 39: argon.v1.CephDiskPhase
-	(*Server)(nil),                   // 40: argon.v1.Server
-	(*Resources)(nil),                // 41: argon.v1.Resources
-	(*Usage)(nil),                    // 42: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),    // 43: google.protobuf.Timestamp
-	(Role)(0),                        // 44: argon.v1.Role
+	(*GetNicCountersRequest)(nil),    // 35: argon.v1.GetNicCountersRequest
+	(*GetNicCountersResponse)(nil),   // 36: argon.v1.GetNicCountersResponse
+	nil,                              // 37: argon.v1.SetServerRequest.LabelsEntry
+	nil,                              // 38: argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	(*Hint)(nil),                     // 39: argon.v1.Hint
+	(*Disk)(nil),                     // 40: argon.v1.Disk
+	(*DiskUsage)(nil),                // 41: argon.v1.DiskUsage
+	(CephDiskPhase)(0),               // 42: argon.v1.CephDiskPhase
+	(*Server)(nil),                   // 43: argon.v1.Server
+	(*Resources)(nil),                // 44: argon.v1.Resources
+	(*Usage)(nil),                    // 45: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),    // 46: google.protobuf.Timestamp
+	(Role)(0),                        // 47: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
 	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
-	36, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
+	39, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
 	11, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	37, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	38, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	39, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
-	40, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	41, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	42, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	40, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	41, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	42, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
+	43, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	44, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	45, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
 	6,  // 10: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	36, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
-	43, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	35, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	44, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	39, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
+	46, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	37, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	47, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
 	11, // 15: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
 	11, // 16: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
 	12, // 17: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
@@ -2574,41 +2666,44 @@ var file_argon_v1_server_service_proto_depIdxs = []int32{
 	11, // 22: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
 	11, // 23: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
 	11, // 24: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	23, // 25: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	25, // 26: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	27, // 27: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	29, // 28: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
-	31, // 29: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	33, // 30: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	15, // 31: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	16, // 32: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	19, // 33: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
-	21, // 34: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	13, // 35: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	9,  // 36: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	7,  // 37: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	0,  // 38: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	4,  // 39: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	24, // 40: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	26, // 41: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	28, // 42: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	30, // 43: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
-	32, // 44: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	34, // 45: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	18, // 46: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	17, // 47: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	20, // 48: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
-	22, // 49: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	14, // 50: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	10, // 51: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	8,  // 52: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	1,  // 53: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	5,  // 54: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	40, // [40:55] is the sub-list for method output_type
-	25, // [25:40] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	38, // 25: argon.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	23, // 26: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	25, // 27: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	27, // 28: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	29, // 29: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
+	31, // 30: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	33, // 31: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	15, // 32: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	16, // 33: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	19, // 34: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
+	21, // 35: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	13, // 36: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	9,  // 37: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	7,  // 38: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	35, // 39: argon.v1.ServerService.GetNicCounters:input_type -> argon.v1.GetNicCountersRequest
+	0,  // 40: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	4,  // 41: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	24, // 42: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	26, // 43: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	28, // 44: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	30, // 45: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
+	32, // 46: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	34, // 47: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	18, // 48: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	17, // 49: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	20, // 50: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
+	22, // 51: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	14, // 52: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	10, // 53: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	8,  // 54: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	36, // 55: argon.v1.ServerService.GetNicCounters:output_type -> argon.v1.GetNicCountersResponse
+	1,  // 56: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	5,  // 57: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	42, // [42:58] is the sub-list for method output_type
+	26, // [26:42] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -2628,7 +2723,7 @@ func file_argon_v1_server_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   36,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -390,6 +390,130 @@ func (x *CreateVolumeResponse) GetWarnings() []string {
 	return nil
 }
 
+type CloneVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the source volume.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the new volume.
+	Clone string `protobuf:"bytes,2,opt,name=clone,proto3" json:"clone,omitempty"`
+	// The snapshot to clone. If empty, the volume's current contents are cloned.
+	Snapshot string `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// Share data with a snapshot of the source instead of copying it.
+	Linked        bool `protobuf:"varint,4,opt,name=linked,proto3" json:"linked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloneVolumeRequest) Reset() {
+	*x = CloneVolumeRequest{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloneVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloneVolumeRequest) ProtoMessage() {}
+
+func (x *CloneVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloneVolumeRequest.ProtoReflect.Descriptor instead.
+func (*CloneVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *CloneVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CloneVolumeRequest) GetClone() string {
+	if x != nil {
+		return x.Clone
+	}
+	return ""
+}
+
+func (x *CloneVolumeRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *CloneVolumeRequest) GetLinked() bool {
+	if x != nil {
+		return x.Linked
+	}
+	return false
+}
+
+type CloneVolumeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloneVolumeResponse) Reset() {
+	*x = CloneVolumeResponse{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloneVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloneVolumeResponse) ProtoMessage() {}
+
+func (x *CloneVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloneVolumeResponse.ProtoReflect.Descriptor instead.
+func (*CloneVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *CloneVolumeResponse) GetVolume() *VolumeView {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *CloneVolumeResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 type ListVolumesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Include the volumes that hold checkpoint memory.
@@ -412,7 +536,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -424,7 +548,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -437,7 +561,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListVolumesRequest) GetAll() bool {
@@ -500,7 +624,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -512,7 +636,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -525,7 +649,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*VolumeView {
@@ -551,7 +675,7 @@ type GetVolumeRequest struct {
 
 func (x *GetVolumeRequest) Reset() {
 	*x = GetVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +687,7 @@ func (x *GetVolumeRequest) String() string {
 func (*GetVolumeRequest) ProtoMessage() {}
 
 func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +700,7 @@ func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*GetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetVolumeRequest) GetName() string {
@@ -595,7 +719,7 @@ type GetVolumeResponse struct {
 
 func (x *GetVolumeResponse) Reset() {
 	*x = GetVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +731,7 @@ func (x *GetVolumeResponse) String() string {
 func (*GetVolumeResponse) ProtoMessage() {}
 
 func (x *GetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +744,7 @@ func (x *GetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*GetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetVolumeResponse) GetVolume() *VolumeView {
@@ -639,7 +763,7 @@ type WatchVolumeRequest struct {
 
 func (x *WatchVolumeRequest) Reset() {
 	*x = WatchVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +775,7 @@ func (x *WatchVolumeRequest) String() string {
 func (*WatchVolumeRequest) ProtoMessage() {}
 
 func (x *WatchVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +788,7 @@ func (x *WatchVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchVolumeRequest.ProtoReflect.Descriptor instead.
 func (*WatchVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WatchVolumeRequest) GetName() string {
@@ -683,7 +807,7 @@ type WatchVolumeResponse struct {
 
 func (x *WatchVolumeResponse) Reset() {
 	*x = WatchVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +819,7 @@ func (x *WatchVolumeResponse) String() string {
 func (*WatchVolumeResponse) ProtoMessage() {}
 
 func (x *WatchVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +832,7 @@ func (x *WatchVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchVolumeResponse.ProtoReflect.Descriptor instead.
 func (*WatchVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WatchVolumeResponse) GetVolume() *VolumeView {
@@ -736,7 +860,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +872,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +885,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RemoveVolumeRequest) GetName() string {
@@ -800,7 +924,7 @@ type RemoveVolumeResponse struct {
 
 func (x *RemoveVolumeResponse) Reset() {
 	*x = RemoveVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -812,7 +936,7 @@ func (x *RemoveVolumeResponse) String() string {
 func (*RemoveVolumeResponse) ProtoMessage() {}
 
 func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -825,7 +949,7 @@ func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12}
 }
 
 type ConnectVolumeRequest struct {
@@ -837,7 +961,7 @@ type ConnectVolumeRequest struct {
 
 func (x *ConnectVolumeRequest) Reset() {
 	*x = ConnectVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -849,7 +973,7 @@ func (x *ConnectVolumeRequest) String() string {
 func (*ConnectVolumeRequest) ProtoMessage() {}
 
 func (x *ConnectVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -862,7 +986,7 @@ func (x *ConnectVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ConnectVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ConnectVolumeRequest) GetName() string {
@@ -882,7 +1006,7 @@ type ConnectVolumeResponse struct {
 
 func (x *ConnectVolumeResponse) Reset() {
 	*x = ConnectVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +1018,7 @@ func (x *ConnectVolumeResponse) String() string {
 func (*ConnectVolumeResponse) ProtoMessage() {}
 
 func (x *ConnectVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +1031,7 @@ func (x *ConnectVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ConnectVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ConnectVolumeResponse) GetUri() string {
@@ -929,7 +1053,7 @@ type PromoteReplicaRequest struct {
 
 func (x *PromoteReplicaRequest) Reset() {
 	*x = PromoteReplicaRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1065,7 @@ func (x *PromoteReplicaRequest) String() string {
 func (*PromoteReplicaRequest) ProtoMessage() {}
 
 func (x *PromoteReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1078,7 @@ func (x *PromoteReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteReplicaRequest.ProtoReflect.Descriptor instead.
 func (*PromoteReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PromoteReplicaRequest) GetVolume() string {
@@ -989,7 +1113,7 @@ type PromoteReplicaResponse struct {
 
 func (x *PromoteReplicaResponse) Reset() {
 	*x = PromoteReplicaResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1001,7 +1125,7 @@ func (x *PromoteReplicaResponse) String() string {
 func (*PromoteReplicaResponse) ProtoMessage() {}
 
 func (x *PromoteReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1014,7 +1138,7 @@ func (x *PromoteReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteReplicaResponse.ProtoReflect.Descriptor instead.
 func (*PromoteReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PromoteReplicaResponse) GetVolume() *VolumeView {
@@ -1045,7 +1169,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1057,7 +1181,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1070,7 +1194,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ResizeVolumeRequest) GetName() string {
@@ -1111,13 +1235,16 @@ type SetVolumeRequest struct {
 	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// See Meta.deletion_protection. If unset, the protection is unchanged.
 	DeletionProtection *bool `protobuf:"varint,40,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The volume's new name. Empty leaves the name unchanged. A volume that an app mounts cannot be
+	// renamed, because apps refer to volumes by name.
+	NewName       string `protobuf:"bytes,41,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1256,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1269,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -1194,6 +1321,13 @@ func (x *SetVolumeRequest) GetDeletionProtection() bool {
 	return false
 }
 
+func (x *SetVolumeRequest) GetNewName() string {
+	if x != nil {
+		return x.NewName
+	}
+	return ""
+}
+
 type SetVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -1204,7 +1338,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1350,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1363,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetVolumeResponse) GetVolume() *VolumeView {
@@ -1255,7 +1389,7 @@ type ResizeVolumeResponse struct {
 
 func (x *ResizeVolumeResponse) Reset() {
 	*x = ResizeVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1267,7 +1401,7 @@ func (x *ResizeVolumeResponse) String() string {
 func (*ResizeVolumeResponse) ProtoMessage() {}
 
 func (x *ResizeVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1280,7 +1414,7 @@ func (x *ResizeVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResizeVolumeResponse) GetVolume() *VolumeView {
@@ -1302,7 +1436,7 @@ type TrustVolumeRequest struct {
 
 func (x *TrustVolumeRequest) Reset() {
 	*x = TrustVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1448,7 @@ func (x *TrustVolumeRequest) String() string {
 func (*TrustVolumeRequest) ProtoMessage() {}
 
 func (x *TrustVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1461,7 @@ func (x *TrustVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolumeRequest.ProtoReflect.Descriptor instead.
 func (*TrustVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TrustVolumeRequest) GetName() string {
@@ -1353,7 +1487,7 @@ type TrustVolumeResponse struct {
 
 func (x *TrustVolumeResponse) Reset() {
 	*x = TrustVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1365,7 +1499,7 @@ func (x *TrustVolumeResponse) String() string {
 func (*TrustVolumeResponse) ProtoMessage() {}
 
 func (x *TrustVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1378,7 +1512,7 @@ func (x *TrustVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolumeResponse.ProtoReflect.Descriptor instead.
 func (*TrustVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TrustVolumeResponse) GetVolume() *VolumeView {
@@ -1400,7 +1534,7 @@ type ScrubVolumeRequest struct {
 
 func (x *ScrubVolumeRequest) Reset() {
 	*x = ScrubVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1546,7 @@ func (x *ScrubVolumeRequest) String() string {
 func (*ScrubVolumeRequest) ProtoMessage() {}
 
 func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1559,7 @@ func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ScrubVolumeRequest) GetName() string {
@@ -1453,7 +1587,7 @@ type ScrubVolumeResponse struct {
 
 func (x *ScrubVolumeResponse) Reset() {
 	*x = ScrubVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1599,7 @@ func (x *ScrubVolumeResponse) String() string {
 func (*ScrubVolumeResponse) ProtoMessage() {}
 
 func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +1612,7 @@ func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ScrubVolumeResponse) GetVolume() *VolumeView {
@@ -1510,7 +1644,7 @@ type ExportVolumeRequest struct {
 
 func (x *ExportVolumeRequest) Reset() {
 	*x = ExportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1656,7 @@ func (x *ExportVolumeRequest) String() string {
 func (*ExportVolumeRequest) ProtoMessage() {}
 
 func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1669,7 @@ func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExportVolumeRequest) GetVolume() string {
@@ -1581,7 +1715,7 @@ type ExportVolumeResponse struct {
 
 func (x *ExportVolumeResponse) Reset() {
 	*x = ExportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1727,7 @@ func (x *ExportVolumeResponse) String() string {
 func (*ExportVolumeResponse) ProtoMessage() {}
 
 func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1740,7 @@ func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ExportVolumeResponse) GetPart() isExportVolumeResponse_Part {
@@ -1695,7 +1829,7 @@ type ImportVolumeRequest struct {
 
 func (x *ImportVolumeRequest) Reset() {
 	*x = ImportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +1841,7 @@ func (x *ImportVolumeRequest) String() string {
 func (*ImportVolumeRequest) ProtoMessage() {}
 
 func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +1854,7 @@ func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ImportVolumeRequest) GetPart() isImportVolumeRequest_Part {
@@ -1776,7 +1910,7 @@ type ImportVolumeResponse struct {
 
 func (x *ImportVolumeResponse) Reset() {
 	*x = ImportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1922,7 @@ func (x *ImportVolumeResponse) String() string {
 func (*ImportVolumeResponse) ProtoMessage() {}
 
 func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1935,7 @@ func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ImportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ImportVolumeResponse) GetProgress() *Progress {
@@ -1837,7 +1971,7 @@ type FlattenVolumeRequest struct {
 
 func (x *FlattenVolumeRequest) Reset() {
 	*x = FlattenVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1849,7 +1983,7 @@ func (x *FlattenVolumeRequest) String() string {
 func (*FlattenVolumeRequest) ProtoMessage() {}
 
 func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1862,7 +1996,7 @@ func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FlattenVolumeRequest) GetName() string {
@@ -1888,7 +2022,7 @@ type FlattenVolumeResponse struct {
 
 func (x *FlattenVolumeResponse) Reset() {
 	*x = FlattenVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +2034,7 @@ func (x *FlattenVolumeResponse) String() string {
 func (*FlattenVolumeResponse) ProtoMessage() {}
 
 func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +2047,7 @@ func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeResponse.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FlattenVolumeResponse) GetVolume() *VolumeView {
@@ -1936,7 +2070,7 @@ type ExportVolumeResponse_Header struct {
 
 func (x *ExportVolumeResponse_Header) Reset() {
 	*x = ExportVolumeResponse_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[31]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1948,7 +2082,7 @@ func (x *ExportVolumeResponse_Header) String() string {
 func (*ExportVolumeResponse_Header) ProtoMessage() {}
 
 func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[31]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1961,7 +2095,7 @@ func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse_Header.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26, 0}
 }
 
 func (x *ExportVolumeResponse_Header) GetVolume() string {
@@ -2009,7 +2143,7 @@ type ImportVolumeRequest_Header struct {
 
 func (x *ImportVolumeRequest_Header) Reset() {
 	*x = ImportVolumeRequest_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[32]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2021,7 +2155,7 @@ func (x *ImportVolumeRequest_Header) String() string {
 func (*ImportVolumeRequest_Header) ProtoMessage() {}
 
 func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[32]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2034,7 +2168,7 @@ func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest_Header.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{27, 0}
 }
 
 func (x *ImportVolumeRequest_Header) GetName() string {
@@ -2108,6 +2242,14 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"`\n" +
 	"\x14CreateVolumeResponse\x12,\n" +
 	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"r\n" +
+	"\x12CloneVolumeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05clone\x18\x02 \x01(\tR\x05clone\x12\x1a\n" +
+	"\bsnapshot\x18\x03 \x01(\tR\bsnapshot\x12\x16\n" +
+	"\x06linked\x18\x04 \x01(\bR\x06linked\"_\n" +
+	"\x13CloneVolumeResponse\x12,\n" +
+	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xe7\x01\n" +
 	"\x12ListVolumesRequest\x12\x10\n" +
 	"\x03all\x18\x01 \x01(\bR\x03all\x12\x1b\n" +
@@ -2153,7 +2295,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"\xf9\x02\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"\x94\x03\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\x06labels\x18\x14 \x03(\v2&.argon.v1.SetVolumeRequest.LabelsEntryR\x06labels\x12#\n" +
@@ -2161,7 +2303,8 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\astorage\x18\x02 \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x124\n" +
-	"\x13deletion_protection\x18( \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x1a9\n" +
+	"\x13deletion_protection\x18( \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x12\x19\n" +
+	"\bnew_name\x18) \x01(\tR\anewName\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
@@ -2226,9 +2369,11 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x16VOLUME_HEALTH_DEGRADED\x10\x02\x12\x1d\n" +
 	"\x19VOLUME_HEALTH_UNAVAILABLE\x10\x03\x12\x1a\n" +
 	"\x16VOLUME_HEALTH_CREATING\x10\x04\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_REMOVING\x10\x052\x97\v\n" +
+	"\x16VOLUME_HEALTH_REMOVING\x10\x052\xf9\v\n" +
 	"\rVolumeService\x12c\n" +
 	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x06\x18\x018\x01@\x03\x12`\n" +
+	"\vCloneVolume\x12\x1c.argon.v1.CloneVolumeRequest\x1a\x1d.argon.v1.CloneVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06volume\x10\x06\x18\x018\x01@\x03\x12b\n" +
 	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\x06volume\x10\x01\x18\x01 \x018\x01@\x01\x12b\n" +
@@ -2270,111 +2415,116 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_argon_v1_volume_service_proto_goTypes = []any{
 	(VolumeHealth)(0),                   // 0: argon.v1.VolumeHealth
 	(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
 	(*CreateVolumeRequest)(nil),         // 2: argon.v1.CreateVolumeRequest
 	(*CreateVolumeResponse)(nil),        // 3: argon.v1.CreateVolumeResponse
-	(*ListVolumesRequest)(nil),          // 4: argon.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),         // 5: argon.v1.ListVolumesResponse
-	(*GetVolumeRequest)(nil),            // 6: argon.v1.GetVolumeRequest
-	(*GetVolumeResponse)(nil),           // 7: argon.v1.GetVolumeResponse
-	(*WatchVolumeRequest)(nil),          // 8: argon.v1.WatchVolumeRequest
-	(*WatchVolumeResponse)(nil),         // 9: argon.v1.WatchVolumeResponse
-	(*RemoveVolumeRequest)(nil),         // 10: argon.v1.RemoveVolumeRequest
-	(*RemoveVolumeResponse)(nil),        // 11: argon.v1.RemoveVolumeResponse
-	(*ConnectVolumeRequest)(nil),        // 12: argon.v1.ConnectVolumeRequest
-	(*ConnectVolumeResponse)(nil),       // 13: argon.v1.ConnectVolumeResponse
-	(*PromoteReplicaRequest)(nil),       // 14: argon.v1.PromoteReplicaRequest
-	(*PromoteReplicaResponse)(nil),      // 15: argon.v1.PromoteReplicaResponse
-	(*ResizeVolumeRequest)(nil),         // 16: argon.v1.ResizeVolumeRequest
-	(*SetVolumeRequest)(nil),            // 17: argon.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),           // 18: argon.v1.SetVolumeResponse
-	(*ResizeVolumeResponse)(nil),        // 19: argon.v1.ResizeVolumeResponse
-	(*TrustVolumeRequest)(nil),          // 20: argon.v1.TrustVolumeRequest
-	(*TrustVolumeResponse)(nil),         // 21: argon.v1.TrustVolumeResponse
-	(*ScrubVolumeRequest)(nil),          // 22: argon.v1.ScrubVolumeRequest
-	(*ScrubVolumeResponse)(nil),         // 23: argon.v1.ScrubVolumeResponse
-	(*ExportVolumeRequest)(nil),         // 24: argon.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),        // 25: argon.v1.ExportVolumeResponse
-	(*ImportVolumeRequest)(nil),         // 26: argon.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),        // 27: argon.v1.ImportVolumeResponse
-	(*FlattenVolumeRequest)(nil),        // 28: argon.v1.FlattenVolumeRequest
-	(*FlattenVolumeResponse)(nil),       // 29: argon.v1.FlattenVolumeResponse
-	nil,                                 // 30: argon.v1.CreateVolumeRequest.LabelsEntry
-	nil,                                 // 31: argon.v1.SetVolumeRequest.LabelsEntry
-	(*ExportVolumeResponse_Header)(nil), // 32: argon.v1.ExportVolumeResponse.Header
-	(*ImportVolumeRequest_Header)(nil),  // 33: argon.v1.ImportVolumeRequest.Header
-	(*Volume)(nil),                      // 34: argon.v1.Volume
-	(*VolumeStatus)(nil),                // 35: argon.v1.VolumeStatus
-	(*ReplicaUsage)(nil),                // 36: argon.v1.ReplicaUsage
-	(*Hint)(nil),                        // 37: argon.v1.Hint
-	(VolumeStore)(0),                    // 38: argon.v1.VolumeStore
-	(*Storage)(nil),                     // 39: argon.v1.Storage
-	(*Progress)(nil),                    // 40: argon.v1.Progress
+	(*CloneVolumeRequest)(nil),          // 4: argon.v1.CloneVolumeRequest
+	(*CloneVolumeResponse)(nil),         // 5: argon.v1.CloneVolumeResponse
+	(*ListVolumesRequest)(nil),          // 6: argon.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),         // 7: argon.v1.ListVolumesResponse
+	(*GetVolumeRequest)(nil),            // 8: argon.v1.GetVolumeRequest
+	(*GetVolumeResponse)(nil),           // 9: argon.v1.GetVolumeResponse
+	(*WatchVolumeRequest)(nil),          // 10: argon.v1.WatchVolumeRequest
+	(*WatchVolumeResponse)(nil),         // 11: argon.v1.WatchVolumeResponse
+	(*RemoveVolumeRequest)(nil),         // 12: argon.v1.RemoveVolumeRequest
+	(*RemoveVolumeResponse)(nil),        // 13: argon.v1.RemoveVolumeResponse
+	(*ConnectVolumeRequest)(nil),        // 14: argon.v1.ConnectVolumeRequest
+	(*ConnectVolumeResponse)(nil),       // 15: argon.v1.ConnectVolumeResponse
+	(*PromoteReplicaRequest)(nil),       // 16: argon.v1.PromoteReplicaRequest
+	(*PromoteReplicaResponse)(nil),      // 17: argon.v1.PromoteReplicaResponse
+	(*ResizeVolumeRequest)(nil),         // 18: argon.v1.ResizeVolumeRequest
+	(*SetVolumeRequest)(nil),            // 19: argon.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),           // 20: argon.v1.SetVolumeResponse
+	(*ResizeVolumeResponse)(nil),        // 21: argon.v1.ResizeVolumeResponse
+	(*TrustVolumeRequest)(nil),          // 22: argon.v1.TrustVolumeRequest
+	(*TrustVolumeResponse)(nil),         // 23: argon.v1.TrustVolumeResponse
+	(*ScrubVolumeRequest)(nil),          // 24: argon.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),         // 25: argon.v1.ScrubVolumeResponse
+	(*ExportVolumeRequest)(nil),         // 26: argon.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),        // 27: argon.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),         // 28: argon.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),        // 29: argon.v1.ImportVolumeResponse
+	(*FlattenVolumeRequest)(nil),        // 30: argon.v1.FlattenVolumeRequest
+	(*FlattenVolumeResponse)(nil),       // 31: argon.v1.FlattenVolumeResponse
+	nil,                                 // 32: argon.v1.CreateVolumeRequest.LabelsEntry
+	nil,                                 // 33: argon.v1.SetVolumeRequest.LabelsEntry
+	(*ExportVolumeResponse_Header)(nil), // 34: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 35: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 36: argon.v1.Volume
+	(*VolumeStatus)(nil),                // 37: argon.v1.VolumeStatus
+	(*ReplicaUsage)(nil),                // 38: argon.v1.ReplicaUsage
+	(*Hint)(nil),                        // 39: argon.v1.Hint
+	(VolumeStore)(0),                    // 40: argon.v1.VolumeStore
+	(*Storage)(nil),                     // 41: argon.v1.Storage
+	(*Progress)(nil),                    // 42: argon.v1.Progress
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
-	34, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
-	35, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
+	36, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
+	37, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
 	0,  // 2: argon.v1.VolumeView.health:type_name -> argon.v1.VolumeHealth
-	36, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
-	37, // 4: argon.v1.VolumeView.hints:type_name -> argon.v1.Hint
-	38, // 5: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
-	30, // 6: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
-	39, // 7: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
+	38, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
+	39, // 4: argon.v1.VolumeView.hints:type_name -> argon.v1.Hint
+	40, // 5: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
+	32, // 6: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
+	41, // 7: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
 	1,  // 8: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	0,  // 9: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
-	1,  // 10: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
-	1,  // 11: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 12: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 13: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
-	31, // 14: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
-	39, // 15: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
-	1,  // 16: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 17: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 18: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 19: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	32, // 20: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	40, // 21: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	33, // 22: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	40, // 23: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	1,  // 24: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 25: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	39, // 26: argon.v1.ImportVolumeRequest.Header.storage:type_name -> argon.v1.Storage
-	2,  // 27: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 28: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	6,  // 29: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	8,  // 30: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	10, // 31: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	12, // 32: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	14, // 33: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	16, // 34: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	17, // 35: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
-	28, // 36: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	20, // 37: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
-	22, // 38: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	24, // 39: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	26, // 40: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 41: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 42: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	7,  // 43: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	9,  // 44: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	11, // 45: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	13, // 46: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	15, // 47: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	19, // 48: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	18, // 49: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
-	29, // 50: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	21, // 51: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
-	23, // 52: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	25, // 53: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	27, // 54: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	41, // [41:55] is the sub-list for method output_type
-	27, // [27:41] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	1,  // 9: argon.v1.CloneVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	0,  // 10: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
+	1,  // 11: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
+	1,  // 12: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 13: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 14: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
+	33, // 15: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
+	41, // 16: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
+	1,  // 17: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 18: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 19: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 20: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	34, // 21: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	42, // 22: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	35, // 23: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	42, // 24: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	1,  // 25: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	1,  // 26: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
+	41, // 27: argon.v1.ImportVolumeRequest.Header.storage:type_name -> argon.v1.Storage
+	2,  // 28: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
+	4,  // 29: argon.v1.VolumeService.CloneVolume:input_type -> argon.v1.CloneVolumeRequest
+	6,  // 30: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
+	8,  // 31: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
+	10, // 32: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
+	12, // 33: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
+	14, // 34: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	16, // 35: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	18, // 36: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
+	19, // 37: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
+	30, // 38: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	22, // 39: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
+	24, // 40: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	26, // 41: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	28, // 42: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	3,  // 43: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
+	5,  // 44: argon.v1.VolumeService.CloneVolume:output_type -> argon.v1.CloneVolumeResponse
+	7,  // 45: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
+	9,  // 46: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
+	11, // 47: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
+	13, // 48: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
+	15, // 49: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	17, // 50: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	21, // 51: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
+	20, // 52: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
+	31, // 53: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	23, // 54: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
+	25, // 55: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	27, // 56: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	29, // 57: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	43, // [43:58] is the sub-list for method output_type
+	28, // [28:43] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -2386,14 +2536,14 @@ func file_argon_v1_volume_service_proto_init() {
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_volume_proto_init()
-	file_argon_v1_volume_service_proto_msgTypes[16].OneofWrappers = []any{}
-	file_argon_v1_volume_service_proto_msgTypes[24].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[18].OneofWrappers = []any{}
+	file_argon_v1_volume_service_proto_msgTypes[26].OneofWrappers = []any{
 		(*ExportVolumeResponse_Header_)(nil),
 		(*ExportVolumeResponse_Data)(nil),
 		(*ExportVolumeResponse_Zeros)(nil),
 		(*ExportVolumeResponse_Progress)(nil),
 	}
-	file_argon_v1_volume_service_proto_msgTypes[25].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[27].OneofWrappers = []any{
 		(*ImportVolumeRequest_Header_)(nil),
 		(*ImportVolumeRequest_Data)(nil),
 	}
@@ -2403,7 +2553,7 @@ func file_argon_v1_volume_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_service_proto_rawDesc), len(file_argon_v1_volume_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   33,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

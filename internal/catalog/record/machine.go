@@ -38,6 +38,11 @@ func Running(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_RUNNING && observedNow(m)
 }
 
+// PausedByRequest reports whether a machine's server reports it as paused, and a user asked for that.
+func PausedByRequest(m *argonv1.Machine) bool {
+	return m.GetRun().GetPaused() && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_PAUSED && observedNow(m)
+}
+
 // Healthy reports whether an instance is running, passes any health check, and is not leaving its
 // server.
 func Healthy(m *argonv1.Machine) bool {

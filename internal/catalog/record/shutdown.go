@@ -21,7 +21,26 @@ func ShuttingDown(c *argonv1.Cluster) bool {
 
 // HeldByShutdown reports whether a cluster shutdown currently forbids a machine to run.
 func HeldByShutdown(c *argonv1.Cluster, m *argonv1.Machine) bool {
-	return c.GetShutdown() != nil && Priority(m) <= PriorityRank(c.GetShutdown().GetPriority())
+	s := c.GetShutdown()
+	return s != nil && Priority(m) <= PriorityRank(s.GetPriority()) && !AwaitsStopOrder(s, m)
+}
+
+// AwaitsStopOrder reports whether a shutdown has reached a machine's priority, but lets the machine
+// run until the machines that follow it in its project's start order have stopped.
+func AwaitsStopOrder(s *argonv1.ClusterShutdown, m *argonv1.Machine) bool {
+	order := m.GetSpec().GetStartOrder()
+	if order == 0 || s.GetPhase() != ShutdownStopping || s.GetPriority() != m.GetSpec().GetPriority() || AtRest(m) {
+		return false
+	}
+	reached, ok := s.GetStartOrders()[m.GetMeta().GetProject()]
+	return !ok || order < reached
+}
+
+// StartsBefore reports whether a precedes b in the start order of their project. Containers are not
+// part of that order.
+func StartsBefore(a, b *argonv1.Machine) bool {
+	first, second := a.GetSpec().GetStartOrder(), b.GetSpec().GetStartOrder()
+	return first != 0 && (second == 0 || first < second) && !IsContainer(b) && a.GetMeta().GetProject() == b.GetMeta().GetProject()
 }
 
 // ServerStopping reports whether the daemon that holds a server's lease has begun a graceful stop.

@@ -47,6 +47,20 @@ const (
 	// ImageServiceRemoveImageProcedure is the fully-qualified name of the ImageService's RemoveImage
 	// RPC.
 	ImageServiceRemoveImageProcedure = "/argon.v1.ImageService/RemoveImage"
+	// ImageServicePullImageProcedure is the fully-qualified name of the ImageService's PullImage RPC.
+	ImageServicePullImageProcedure = "/argon.v1.ImageService/PullImage"
+	// ImageServicePruneImagesProcedure is the fully-qualified name of the ImageService's PruneImages
+	// RPC.
+	ImageServicePruneImagesProcedure = "/argon.v1.ImageService/PruneImages"
+	// ImageServiceSetRegistryProcedure is the fully-qualified name of the ImageService's SetRegistry
+	// RPC.
+	ImageServiceSetRegistryProcedure = "/argon.v1.ImageService/SetRegistry"
+	// ImageServiceListRegistriesProcedure is the fully-qualified name of the ImageService's
+	// ListRegistries RPC.
+	ImageServiceListRegistriesProcedure = "/argon.v1.ImageService/ListRegistries"
+	// ImageServiceRemoveRegistryProcedure is the fully-qualified name of the ImageService's
+	// RemoveRegistry RPC.
+	ImageServiceRemoveRegistryProcedure = "/argon.v1.ImageService/RemoveRegistry"
 	// ImageServiceFetchImageProcedure is the fully-qualified name of the ImageService's FetchImage RPC.
 	ImageServiceFetchImageProcedure = "/argon.v1.ImageService/FetchImage"
 	// ImageServiceCheckImageAccessProcedure is the fully-qualified name of the ImageService's
@@ -67,6 +81,17 @@ type ImageServiceClient interface {
 	// Changes how many servers store an image.
 	SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error)
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
+	// Resolves an image name or a registry reference to a container image, and pulls the image if
+	// the pull policy requires that.
+	PullImage(context.Context, *connect.Request[v1.PullImageRequest]) (*connect.ServerStreamForClient[v1.PullImageResponse], error)
+	// Removes the automatic images that no workload, app revision or volume uses.
+	PruneImages(context.Context, *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error)
+	// Stores the project's credentials and CA certificates for a registry, replacing earlier ones.
+	SetRegistry(context.Context, *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error)
+	// Lists the project's registries, without their passwords.
+	ListRegistries(context.Context, *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error)
+	// Deletes the project's credentials and CA certificates for a registry.
+	RemoveRegistry(context.Context, *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error)
 	// Streams an image's raw data from a server that stores it. For servers only.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
 	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
@@ -119,6 +144,36 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("RemoveImage")),
 			connect.WithClientOptions(opts...),
 		),
+		pullImage: connect.NewClient[v1.PullImageRequest, v1.PullImageResponse](
+			httpClient,
+			baseURL+ImageServicePullImageProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("PullImage")),
+			connect.WithClientOptions(opts...),
+		),
+		pruneImages: connect.NewClient[v1.PruneImagesRequest, v1.PruneImagesResponse](
+			httpClient,
+			baseURL+ImageServicePruneImagesProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("PruneImages")),
+			connect.WithClientOptions(opts...),
+		),
+		setRegistry: connect.NewClient[v1.SetRegistryRequest, v1.SetRegistryResponse](
+			httpClient,
+			baseURL+ImageServiceSetRegistryProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("SetRegistry")),
+			connect.WithClientOptions(opts...),
+		),
+		listRegistries: connect.NewClient[v1.ListRegistriesRequest, v1.ListRegistriesResponse](
+			httpClient,
+			baseURL+ImageServiceListRegistriesProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("ListRegistries")),
+			connect.WithClientOptions(opts...),
+		),
+		removeRegistry: connect.NewClient[v1.RemoveRegistryRequest, v1.RemoveRegistryResponse](
+			httpClient,
+			baseURL+ImageServiceRemoveRegistryProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("RemoveRegistry")),
+			connect.WithClientOptions(opts...),
+		),
 		fetchImage: connect.NewClient[v1.FetchImageRequest, v1.FetchImageResponse](
 			httpClient,
 			baseURL+ImageServiceFetchImageProcedure,
@@ -147,6 +202,11 @@ type imageServiceClient struct {
 	getImage         *connect.Client[v1.GetImageRequest, v1.GetImageResponse]
 	setImage         *connect.Client[v1.SetImageRequest, v1.SetImageResponse]
 	removeImage      *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
+	pullImage        *connect.Client[v1.PullImageRequest, v1.PullImageResponse]
+	pruneImages      *connect.Client[v1.PruneImagesRequest, v1.PruneImagesResponse]
+	setRegistry      *connect.Client[v1.SetRegistryRequest, v1.SetRegistryResponse]
+	listRegistries   *connect.Client[v1.ListRegistriesRequest, v1.ListRegistriesResponse]
+	removeRegistry   *connect.Client[v1.RemoveRegistryRequest, v1.RemoveRegistryResponse]
 	fetchImage       *connect.Client[v1.FetchImageRequest, v1.FetchImageResponse]
 	checkImageAccess *connect.Client[v1.CheckImageAccessRequest, v1.CheckImageAccessResponse]
 	checkXenBoot     *connect.Client[v1.CheckXenBootRequest, v1.CheckXenBootResponse]
@@ -177,6 +237,31 @@ func (c *imageServiceClient) RemoveImage(ctx context.Context, req *connect.Reque
 	return c.removeImage.CallUnary(ctx, req)
 }
 
+// PullImage calls argon.v1.ImageService.PullImage.
+func (c *imageServiceClient) PullImage(ctx context.Context, req *connect.Request[v1.PullImageRequest]) (*connect.ServerStreamForClient[v1.PullImageResponse], error) {
+	return c.pullImage.CallServerStream(ctx, req)
+}
+
+// PruneImages calls argon.v1.ImageService.PruneImages.
+func (c *imageServiceClient) PruneImages(ctx context.Context, req *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error) {
+	return c.pruneImages.CallUnary(ctx, req)
+}
+
+// SetRegistry calls argon.v1.ImageService.SetRegistry.
+func (c *imageServiceClient) SetRegistry(ctx context.Context, req *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error) {
+	return c.setRegistry.CallUnary(ctx, req)
+}
+
+// ListRegistries calls argon.v1.ImageService.ListRegistries.
+func (c *imageServiceClient) ListRegistries(ctx context.Context, req *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error) {
+	return c.listRegistries.CallUnary(ctx, req)
+}
+
+// RemoveRegistry calls argon.v1.ImageService.RemoveRegistry.
+func (c *imageServiceClient) RemoveRegistry(ctx context.Context, req *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error) {
+	return c.removeRegistry.CallUnary(ctx, req)
+}
+
 // FetchImage calls argon.v1.ImageService.FetchImage.
 func (c *imageServiceClient) FetchImage(ctx context.Context, req *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error) {
 	return c.fetchImage.CallServerStream(ctx, req)
@@ -202,6 +287,17 @@ type ImageServiceHandler interface {
 	// Changes how many servers store an image.
 	SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error)
 	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
+	// Resolves an image name or a registry reference to a container image, and pulls the image if
+	// the pull policy requires that.
+	PullImage(context.Context, *connect.Request[v1.PullImageRequest], *connect.ServerStream[v1.PullImageResponse]) error
+	// Removes the automatic images that no workload, app revision or volume uses.
+	PruneImages(context.Context, *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error)
+	// Stores the project's credentials and CA certificates for a registry, replacing earlier ones.
+	SetRegistry(context.Context, *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error)
+	// Lists the project's registries, without their passwords.
+	ListRegistries(context.Context, *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error)
+	// Deletes the project's credentials and CA certificates for a registry.
+	RemoveRegistry(context.Context, *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error)
 	// Streams an image's raw data from a server that stores it. For servers only.
 	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error
 	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
@@ -250,6 +346,36 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("RemoveImage")),
 		connect.WithHandlerOptions(opts...),
 	)
+	imageServicePullImageHandler := connect.NewServerStreamHandler(
+		ImageServicePullImageProcedure,
+		svc.PullImage,
+		connect.WithSchema(imageServiceMethods.ByName("PullImage")),
+		connect.WithHandlerOptions(opts...),
+	)
+	imageServicePruneImagesHandler := connect.NewUnaryHandler(
+		ImageServicePruneImagesProcedure,
+		svc.PruneImages,
+		connect.WithSchema(imageServiceMethods.ByName("PruneImages")),
+		connect.WithHandlerOptions(opts...),
+	)
+	imageServiceSetRegistryHandler := connect.NewUnaryHandler(
+		ImageServiceSetRegistryProcedure,
+		svc.SetRegistry,
+		connect.WithSchema(imageServiceMethods.ByName("SetRegistry")),
+		connect.WithHandlerOptions(opts...),
+	)
+	imageServiceListRegistriesHandler := connect.NewUnaryHandler(
+		ImageServiceListRegistriesProcedure,
+		svc.ListRegistries,
+		connect.WithSchema(imageServiceMethods.ByName("ListRegistries")),
+		connect.WithHandlerOptions(opts...),
+	)
+	imageServiceRemoveRegistryHandler := connect.NewUnaryHandler(
+		ImageServiceRemoveRegistryProcedure,
+		svc.RemoveRegistry,
+		connect.WithSchema(imageServiceMethods.ByName("RemoveRegistry")),
+		connect.WithHandlerOptions(opts...),
+	)
 	imageServiceFetchImageHandler := connect.NewServerStreamHandler(
 		ImageServiceFetchImageProcedure,
 		svc.FetchImage,
@@ -280,6 +406,16 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 			imageServiceSetImageHandler.ServeHTTP(w, r)
 		case ImageServiceRemoveImageProcedure:
 			imageServiceRemoveImageHandler.ServeHTTP(w, r)
+		case ImageServicePullImageProcedure:
+			imageServicePullImageHandler.ServeHTTP(w, r)
+		case ImageServicePruneImagesProcedure:
+			imageServicePruneImagesHandler.ServeHTTP(w, r)
+		case ImageServiceSetRegistryProcedure:
+			imageServiceSetRegistryHandler.ServeHTTP(w, r)
+		case ImageServiceListRegistriesProcedure:
+			imageServiceListRegistriesHandler.ServeHTTP(w, r)
+		case ImageServiceRemoveRegistryProcedure:
+			imageServiceRemoveRegistryHandler.ServeHTTP(w, r)
 		case ImageServiceFetchImageProcedure:
 			imageServiceFetchImageHandler.ServeHTTP(w, r)
 		case ImageServiceCheckImageAccessProcedure:
@@ -313,6 +449,26 @@ func (UnimplementedImageServiceHandler) SetImage(context.Context, *connect.Reque
 
 func (UnimplementedImageServiceHandler) RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.RemoveImage is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) PullImage(context.Context, *connect.Request[v1.PullImageRequest], *connect.ServerStream[v1.PullImageResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.PullImage is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) PruneImages(context.Context, *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.PruneImages is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) SetRegistry(context.Context, *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.SetRegistry is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) ListRegistries(context.Context, *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.ListRegistries is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) RemoveRegistry(context.Context, *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.RemoveRegistry is not implemented"))
 }
 
 func (UnimplementedImageServiceHandler) FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error {

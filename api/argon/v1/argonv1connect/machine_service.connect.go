@@ -68,6 +68,12 @@ const (
 	// MachineServiceSetMachineProcedure is the fully-qualified name of the MachineService's SetMachine
 	// RPC.
 	MachineServiceSetMachineProcedure = "/argon.v1.MachineService/SetMachine"
+	// MachineServicePauseMachineProcedure is the fully-qualified name of the MachineService's
+	// PauseMachine RPC.
+	MachineServicePauseMachineProcedure = "/argon.v1.MachineService/PauseMachine"
+	// MachineServiceUnpauseMachineProcedure is the fully-qualified name of the MachineService's
+	// UnpauseMachine RPC.
+	MachineServiceUnpauseMachineProcedure = "/argon.v1.MachineService/UnpauseMachine"
 	// MachineServiceResetMachineProcedure is the fully-qualified name of the MachineService's
 	// ResetMachine RPC.
 	MachineServiceResetMachineProcedure = "/argon.v1.MachineService/ResetMachine"
@@ -139,6 +145,10 @@ type MachineServiceClient interface {
 	// Changes a machine's configuration, and returns the changes that take effect only at the next
 	// start.
 	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
+	// Pauses a machine's vCPUs and keeps its memory. It returns once the request is recorded.
+	PauseMachine(context.Context, *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error)
+	// Continues a paused machine. It returns once the request is recorded.
+	UnpauseMachine(context.Context, *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error)
 	// Hard-resets a machine. The guest reboots without shutting down.
 	ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error)
 	// Stops a machine and starts it again. It returns once the request is recorded.
@@ -259,6 +269,18 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(machineServiceMethods.ByName("SetMachine")),
 			connect.WithClientOptions(opts...),
 		),
+		pauseMachine: connect.NewClient[v1.PauseMachineRequest, v1.PauseMachineResponse](
+			httpClient,
+			baseURL+MachineServicePauseMachineProcedure,
+			connect.WithSchema(machineServiceMethods.ByName("PauseMachine")),
+			connect.WithClientOptions(opts...),
+		),
+		unpauseMachine: connect.NewClient[v1.UnpauseMachineRequest, v1.UnpauseMachineResponse](
+			httpClient,
+			baseURL+MachineServiceUnpauseMachineProcedure,
+			connect.WithSchema(machineServiceMethods.ByName("UnpauseMachine")),
+			connect.WithClientOptions(opts...),
+		),
 		resetMachine: connect.NewClient[v1.ResetMachineRequest, v1.ResetMachineResponse](
 			httpClient,
 			baseURL+MachineServiceResetMachineProcedure,
@@ -377,6 +399,8 @@ type machineServiceClient struct {
 	cancelMigration          *connect.Client[v1.CancelMigrationRequest, v1.CancelMigrationResponse]
 	setCloudInit             *connect.Client[v1.SetCloudInitRequest, v1.SetCloudInitResponse]
 	setMachine               *connect.Client[v1.SetMachineRequest, v1.SetMachineResponse]
+	pauseMachine             *connect.Client[v1.PauseMachineRequest, v1.PauseMachineResponse]
+	unpauseMachine           *connect.Client[v1.UnpauseMachineRequest, v1.UnpauseMachineResponse]
 	resetMachine             *connect.Client[v1.ResetMachineRequest, v1.ResetMachineResponse]
 	restartMachine           *connect.Client[v1.RestartMachineRequest, v1.RestartMachineResponse]
 	copyMachine              *connect.Client[v1.CopyMachineRequest, v1.CopyMachineResponse]
@@ -449,6 +473,16 @@ func (c *machineServiceClient) SetCloudInit(ctx context.Context, req *connect.Re
 // SetMachine calls argon.v1.MachineService.SetMachine.
 func (c *machineServiceClient) SetMachine(ctx context.Context, req *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error) {
 	return c.setMachine.CallUnary(ctx, req)
+}
+
+// PauseMachine calls argon.v1.MachineService.PauseMachine.
+func (c *machineServiceClient) PauseMachine(ctx context.Context, req *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error) {
+	return c.pauseMachine.CallUnary(ctx, req)
+}
+
+// UnpauseMachine calls argon.v1.MachineService.UnpauseMachine.
+func (c *machineServiceClient) UnpauseMachine(ctx context.Context, req *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error) {
+	return c.unpauseMachine.CallUnary(ctx, req)
 }
 
 // ResetMachine calls argon.v1.MachineService.ResetMachine.
@@ -556,6 +590,10 @@ type MachineServiceHandler interface {
 	// Changes a machine's configuration, and returns the changes that take effect only at the next
 	// start.
 	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
+	// Pauses a machine's vCPUs and keeps its memory. It returns once the request is recorded.
+	PauseMachine(context.Context, *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error)
+	// Continues a paused machine. It returns once the request is recorded.
+	UnpauseMachine(context.Context, *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error)
 	// Hard-resets a machine. The guest reboots without shutting down.
 	ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error)
 	// Stops a machine and starts it again. It returns once the request is recorded.
@@ -670,6 +708,18 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		MachineServiceSetMachineProcedure,
 		svc.SetMachine,
 		connect.WithSchema(machineServiceMethods.ByName("SetMachine")),
+		connect.WithHandlerOptions(opts...),
+	)
+	machineServicePauseMachineHandler := connect.NewUnaryHandler(
+		MachineServicePauseMachineProcedure,
+		svc.PauseMachine,
+		connect.WithSchema(machineServiceMethods.ByName("PauseMachine")),
+		connect.WithHandlerOptions(opts...),
+	)
+	machineServiceUnpauseMachineHandler := connect.NewUnaryHandler(
+		MachineServiceUnpauseMachineProcedure,
+		svc.UnpauseMachine,
+		connect.WithSchema(machineServiceMethods.ByName("UnpauseMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
 	machineServiceResetMachineHandler := connect.NewUnaryHandler(
@@ -798,6 +848,10 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 			machineServiceSetCloudInitHandler.ServeHTTP(w, r)
 		case MachineServiceSetMachineProcedure:
 			machineServiceSetMachineHandler.ServeHTTP(w, r)
+		case MachineServicePauseMachineProcedure:
+			machineServicePauseMachineHandler.ServeHTTP(w, r)
+		case MachineServiceUnpauseMachineProcedure:
+			machineServiceUnpauseMachineHandler.ServeHTTP(w, r)
 		case MachineServiceResetMachineProcedure:
 			machineServiceResetMachineHandler.ServeHTTP(w, r)
 		case MachineServiceRestartMachineProcedure:
@@ -883,6 +937,14 @@ func (UnimplementedMachineServiceHandler) SetCloudInit(context.Context, *connect
 
 func (UnimplementedMachineServiceHandler) SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SetMachine is not implemented"))
+}
+
+func (UnimplementedMachineServiceHandler) PauseMachine(context.Context, *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.PauseMachine is not implemented"))
+}
+
+func (UnimplementedMachineServiceHandler) UnpauseMachine(context.Context, *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.UnpauseMachine is not implemented"))
 }
 
 func (UnimplementedMachineServiceHandler) ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error) {

@@ -62,7 +62,7 @@ type NetworkServiceClient interface {
 	// Returns a network and its members.
 	GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.GetNetworkResponse], error)
 	// Renames a network, or changes the fields that can change while it is in use: the range, gateway
-	// and BGP peer of a bridged network.
+	// and BGP peer of a bridged network. The MTU of an overlay can change while no member is running.
 	SetNetwork(context.Context, *connect.Request[v1.SetNetworkRequest]) (*connect.Response[v1.SetNetworkResponse], error)
 	// Removes a network. It fails while a machine is in the network.
 	RemoveNetwork(context.Context, *connect.Request[v1.RemoveNetworkRequest]) (*connect.Response[v1.RemoveNetworkResponse], error)
@@ -167,7 +167,7 @@ type NetworkServiceHandler interface {
 	// Returns a network and its members.
 	GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.GetNetworkResponse], error)
 	// Renames a network, or changes the fields that can change while it is in use: the range, gateway
-	// and BGP peer of a bridged network.
+	// and BGP peer of a bridged network. The MTU of an overlay can change while no member is running.
 	SetNetwork(context.Context, *connect.Request[v1.SetNetworkRequest]) (*connect.Response[v1.SetNetworkResponse], error)
 	// Removes a network. It fails while a machine is in the network.
 	RemoveNetwork(context.Context, *connect.Request[v1.RemoveNetworkRequest]) (*connect.Response[v1.RemoveNetworkResponse], error)

@@ -42,6 +42,9 @@ const (
 	ResourceServiceApplyProcedure = "/argon.v1.ResourceService/Apply"
 	// ResourceServicePruneProcedure is the fully-qualified name of the ResourceService's Prune RPC.
 	ResourceServicePruneProcedure = "/argon.v1.ResourceService/Prune"
+	// ResourceServiceConvertComposeProcedure is the fully-qualified name of the ResourceService's
+	// ConvertCompose RPC.
+	ResourceServiceConvertComposeProcedure = "/argon.v1.ResourceService/ConvertCompose"
 	// ResourceServiceListResourcesProcedure is the fully-qualified name of the ResourceService's
 	// ListResources RPC.
 	ResourceServiceListResourcesProcedure = "/argon.v1.ResourceService/ListResources"
@@ -61,6 +64,9 @@ type ResourceServiceClient interface {
 	// Removes one resource. The removal is allowed only if PlanApply would list it for the same files
 	// and selector.
 	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
+	// Converts a Compose project to documents for PlanApply and Apply. It changes nothing, and reads
+	// only the files in the request.
+	ConvertCompose(context.Context, *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error)
 	// Exports resources as documents that Apply accepts unchanged.
 	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)
 	// Sends the result of ListResources at once, and again whenever it changes.
@@ -96,6 +102,12 @@ func NewResourceServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(resourceServiceMethods.ByName("Prune")),
 			connect.WithClientOptions(opts...),
 		),
+		convertCompose: connect.NewClient[v1.ConvertComposeRequest, v1.ConvertComposeResponse](
+			httpClient,
+			baseURL+ResourceServiceConvertComposeProcedure,
+			connect.WithSchema(resourceServiceMethods.ByName("ConvertCompose")),
+			connect.WithClientOptions(opts...),
+		),
 		listResources: connect.NewClient[v1.ListResourcesRequest, v1.ListResourcesResponse](
 			httpClient,
 			baseURL+ResourceServiceListResourcesProcedure,
@@ -116,6 +128,7 @@ type resourceServiceClient struct {
 	planApply      *connect.Client[v1.PlanApplyRequest, v1.PlanApplyResponse]
 	apply          *connect.Client[v1.ApplyRequest, v1.ApplyResponse]
 	prune          *connect.Client[v1.PruneRequest, v1.PruneResponse]
+	convertCompose *connect.Client[v1.ConvertComposeRequest, v1.ConvertComposeResponse]
 	listResources  *connect.Client[v1.ListResourcesRequest, v1.ListResourcesResponse]
 	watchResources *connect.Client[v1.WatchResourcesRequest, v1.WatchResourcesResponse]
 }
@@ -133,6 +146,11 @@ func (c *resourceServiceClient) Apply(ctx context.Context, req *connect.Request[
 // Prune calls argon.v1.ResourceService.Prune.
 func (c *resourceServiceClient) Prune(ctx context.Context, req *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error) {
 	return c.prune.CallUnary(ctx, req)
+}
+
+// ConvertCompose calls argon.v1.ResourceService.ConvertCompose.
+func (c *resourceServiceClient) ConvertCompose(ctx context.Context, req *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error) {
+	return c.convertCompose.CallUnary(ctx, req)
 }
 
 // ListResources calls argon.v1.ResourceService.ListResources.
@@ -156,6 +174,9 @@ type ResourceServiceHandler interface {
 	// Removes one resource. The removal is allowed only if PlanApply would list it for the same files
 	// and selector.
 	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
+	// Converts a Compose project to documents for PlanApply and Apply. It changes nothing, and reads
+	// only the files in the request.
+	ConvertCompose(context.Context, *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error)
 	// Exports resources as documents that Apply accepts unchanged.
 	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)
 	// Sends the result of ListResources at once, and again whenever it changes.
@@ -187,6 +208,12 @@ func NewResourceServiceHandler(svc ResourceServiceHandler, opts ...connect.Handl
 		connect.WithSchema(resourceServiceMethods.ByName("Prune")),
 		connect.WithHandlerOptions(opts...),
 	)
+	resourceServiceConvertComposeHandler := connect.NewUnaryHandler(
+		ResourceServiceConvertComposeProcedure,
+		svc.ConvertCompose,
+		connect.WithSchema(resourceServiceMethods.ByName("ConvertCompose")),
+		connect.WithHandlerOptions(opts...),
+	)
 	resourceServiceListResourcesHandler := connect.NewUnaryHandler(
 		ResourceServiceListResourcesProcedure,
 		svc.ListResources,
@@ -207,6 +234,8 @@ func NewResourceServiceHandler(svc ResourceServiceHandler, opts ...connect.Handl
 			resourceServiceApplyHandler.ServeHTTP(w, r)
 		case ResourceServicePruneProcedure:
 			resourceServicePruneHandler.ServeHTTP(w, r)
+		case ResourceServiceConvertComposeProcedure:
+			resourceServiceConvertComposeHandler.ServeHTTP(w, r)
 		case ResourceServiceListResourcesProcedure:
 			resourceServiceListResourcesHandler.ServeHTTP(w, r)
 		case ResourceServiceWatchResourcesProcedure:
@@ -230,6 +259,10 @@ func (UnimplementedResourceServiceHandler) Apply(context.Context, *connect.Reque
 
 func (UnimplementedResourceServiceHandler) Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.Prune is not implemented"))
+}
+
+func (UnimplementedResourceServiceHandler) ConvertCompose(context.Context, *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.ConvertCompose is not implemented"))
 }
 
 func (UnimplementedResourceServiceHandler) ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error) {

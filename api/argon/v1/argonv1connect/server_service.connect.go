@@ -68,6 +68,9 @@ const (
 	ServerServiceDiagnoseProcedure = "/argon.v1.ServerService/Diagnose"
 	// ServerServiceFindRouteProcedure is the fully-qualified name of the ServerService's FindRoute RPC.
 	ServerServiceFindRouteProcedure = "/argon.v1.ServerService/FindRoute"
+	// ServerServiceGetNicCountersProcedure is the fully-qualified name of the ServerService's
+	// GetNicCounters RPC.
+	ServerServiceGetNicCountersProcedure = "/argon.v1.ServerService/GetNicCounters"
 	// ServerServiceAddDiskProcedure is the fully-qualified name of the ServerService's AddDisk RPC.
 	ServerServiceAddDiskProcedure = "/argon.v1.ServerService/AddDisk"
 	// ServerServiceSetDiskProcedure is the fully-qualified name of the ServerService's SetDisk RPC.
@@ -108,6 +111,8 @@ type ServerServiceClient interface {
 	Diagnose(context.Context, *connect.Request[v1.DiagnoseRequest]) (*connect.ServerStreamForClient[v1.DiagnoseResponse], error)
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
+	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
+	GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
@@ -206,6 +211,12 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(serverServiceMethods.ByName("FindRoute")),
 			connect.WithClientOptions(opts...),
 		),
+		getNicCounters: connect.NewClient[v1.GetNicCountersRequest, v1.GetNicCountersResponse](
+			httpClient,
+			baseURL+ServerServiceGetNicCountersProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("GetNicCounters")),
+			connect.WithClientOptions(opts...),
+		),
 		addDisk: connect.NewClient[v1.AddDiskRequest, v1.AddDiskResponse](
 			httpClient,
 			baseURL+ServerServiceAddDiskProcedure,
@@ -236,6 +247,7 @@ type serverServiceClient struct {
 	readLog          *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
 	diagnose         *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
 	findRoute        *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
+	getNicCounters   *connect.Client[v1.GetNicCountersRequest, v1.GetNicCountersResponse]
 	addDisk          *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
 	setDisk          *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
 }
@@ -305,6 +317,11 @@ func (c *serverServiceClient) FindRoute(ctx context.Context, req *connect.Reques
 	return c.findRoute.CallUnary(ctx, req)
 }
 
+// GetNicCounters calls argon.v1.ServerService.GetNicCounters.
+func (c *serverServiceClient) GetNicCounters(ctx context.Context, req *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error) {
+	return c.getNicCounters.CallUnary(ctx, req)
+}
+
 // AddDisk calls argon.v1.ServerService.AddDisk.
 func (c *serverServiceClient) AddDisk(ctx context.Context, req *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {
 	return c.addDisk.CallUnary(ctx, req)
@@ -349,6 +366,8 @@ type ServerServiceHandler interface {
 	Diagnose(context.Context, *connect.Request[v1.DiagnoseRequest], *connect.ServerStream[v1.DiagnoseResponse]) error
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
+	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
+	GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
@@ -443,6 +462,12 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(serverServiceMethods.ByName("FindRoute")),
 		connect.WithHandlerOptions(opts...),
 	)
+	serverServiceGetNicCountersHandler := connect.NewUnaryHandler(
+		ServerServiceGetNicCountersProcedure,
+		svc.GetNicCounters,
+		connect.WithSchema(serverServiceMethods.ByName("GetNicCounters")),
+		connect.WithHandlerOptions(opts...),
+	)
 	serverServiceAddDiskHandler := connect.NewUnaryHandler(
 		ServerServiceAddDiskProcedure,
 		svc.AddDisk,
@@ -483,6 +508,8 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 			serverServiceDiagnoseHandler.ServeHTTP(w, r)
 		case ServerServiceFindRouteProcedure:
 			serverServiceFindRouteHandler.ServeHTTP(w, r)
+		case ServerServiceGetNicCountersProcedure:
+			serverServiceGetNicCountersHandler.ServeHTTP(w, r)
 		case ServerServiceAddDiskProcedure:
 			serverServiceAddDiskHandler.ServeHTTP(w, r)
 		case ServerServiceSetDiskProcedure:
@@ -546,6 +573,10 @@ func (UnimplementedServerServiceHandler) Diagnose(context.Context, *connect.Requ
 
 func (UnimplementedServerServiceHandler) FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.FindRoute is not implemented"))
+}
+
+func (UnimplementedServerServiceHandler) GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetNicCounters is not implemented"))
 }
 
 func (UnimplementedServerServiceHandler) AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {

@@ -38,6 +38,9 @@ const (
 	// VolumeServiceCreateVolumeProcedure is the fully-qualified name of the VolumeService's
 	// CreateVolume RPC.
 	VolumeServiceCreateVolumeProcedure = "/argon.v1.VolumeService/CreateVolume"
+	// VolumeServiceCloneVolumeProcedure is the fully-qualified name of the VolumeService's CloneVolume
+	// RPC.
+	VolumeServiceCloneVolumeProcedure = "/argon.v1.VolumeService/CloneVolume"
 	// VolumeServiceListVolumesProcedure is the fully-qualified name of the VolumeService's ListVolumes
 	// RPC.
 	VolumeServiceListVolumesProcedure = "/argon.v1.VolumeService/ListVolumes"
@@ -82,6 +85,9 @@ type VolumeServiceClient interface {
 	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
 	// still missing.
 	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error)
+	// Creates a volume with the contents of another volume, which may be in use. The clone is usable at
+	// once, and its data is copied in the background.
+	CloneVolume(context.Context, *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error)
 	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
 	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error)
 	// Streams the volume's current state and every later change. The stream ends with not_found when
@@ -128,6 +134,12 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			httpClient,
 			baseURL+VolumeServiceCreateVolumeProcedure,
 			connect.WithSchema(volumeServiceMethods.ByName("CreateVolume")),
+			connect.WithClientOptions(opts...),
+		),
+		cloneVolume: connect.NewClient[v1.CloneVolumeRequest, v1.CloneVolumeResponse](
+			httpClient,
+			baseURL+VolumeServiceCloneVolumeProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("CloneVolume")),
 			connect.WithClientOptions(opts...),
 		),
 		listVolumes: connect.NewClient[v1.ListVolumesRequest, v1.ListVolumesResponse](
@@ -214,6 +226,7 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 // volumeServiceClient implements VolumeServiceClient.
 type volumeServiceClient struct {
 	createVolume   *connect.Client[v1.CreateVolumeRequest, v1.CreateVolumeResponse]
+	cloneVolume    *connect.Client[v1.CloneVolumeRequest, v1.CloneVolumeResponse]
 	listVolumes    *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
 	getVolume      *connect.Client[v1.GetVolumeRequest, v1.GetVolumeResponse]
 	watchVolume    *connect.Client[v1.WatchVolumeRequest, v1.WatchVolumeResponse]
@@ -232,6 +245,11 @@ type volumeServiceClient struct {
 // CreateVolume calls argon.v1.VolumeService.CreateVolume.
 func (c *volumeServiceClient) CreateVolume(ctx context.Context, req *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error) {
 	return c.createVolume.CallUnary(ctx, req)
+}
+
+// CloneVolume calls argon.v1.VolumeService.CloneVolume.
+func (c *volumeServiceClient) CloneVolume(ctx context.Context, req *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error) {
+	return c.cloneVolume.CallUnary(ctx, req)
 }
 
 // ListVolumes calls argon.v1.VolumeService.ListVolumes.
@@ -304,6 +322,9 @@ type VolumeServiceHandler interface {
 	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
 	// still missing.
 	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error)
+	// Creates a volume with the contents of another volume, which may be in use. The clone is usable at
+	// once, and its data is copied in the background.
+	CloneVolume(context.Context, *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error)
 	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
 	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error)
 	// Streams the volume's current state and every later change. The stream ends with not_found when
@@ -346,6 +367,12 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		VolumeServiceCreateVolumeProcedure,
 		svc.CreateVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("CreateVolume")),
+		connect.WithHandlerOptions(opts...),
+	)
+	volumeServiceCloneVolumeHandler := connect.NewUnaryHandler(
+		VolumeServiceCloneVolumeProcedure,
+		svc.CloneVolume,
+		connect.WithSchema(volumeServiceMethods.ByName("CloneVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
 	volumeServiceListVolumesHandler := connect.NewUnaryHandler(
@@ -430,6 +457,8 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		switch r.URL.Path {
 		case VolumeServiceCreateVolumeProcedure:
 			volumeServiceCreateVolumeHandler.ServeHTTP(w, r)
+		case VolumeServiceCloneVolumeProcedure:
+			volumeServiceCloneVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceListVolumesProcedure:
 			volumeServiceListVolumesHandler.ServeHTTP(w, r)
 		case VolumeServiceGetVolumeProcedure:
@@ -467,6 +496,10 @@ type UnimplementedVolumeServiceHandler struct{}
 
 func (UnimplementedVolumeServiceHandler) CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.CreateVolume is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) CloneVolume(context.Context, *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.CloneVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error) {
