@@ -35,6 +35,8 @@ type Options struct {
 	Networks machine.Networks
 	Dirs     machine.Dirs
 	Seeds    machine.Seeds
+	// Devices is nil if the server passes no devices through.
+	Devices machine.Devices
 	// ImagePath returns the path of this server's copy of an image.
 	ImagePath func(id string) string
 	// Hypervisors holds the drivers that run this server's workloads.
@@ -90,7 +92,7 @@ func New(o Options) *Agent {
 	a.replicas = replica.New(env, o.Replicas, o.Space, a.images)
 	a.volumes = volume.New(env, a.jobs, o.Volumes)
 	a.machines = machine.New(env, a.jobs, machine.Options{
-		Volumes: a.volumes, Ports: o.Ports, Networks: o.Networks, Dirs: o.Dirs, Seeds: o.Seeds,
+		Volumes: a.volumes, Ports: o.Ports, Networks: o.Networks, Dirs: o.Dirs, Seeds: o.Seeds, Devices: o.Devices,
 		ImagePath: o.ImagePath, Hypervisors: o.Hypervisors, Transport: o.Transport, StartLimit: o.StartLimit,
 	})
 	a.shutdown = shutdown.New(env, a.machines, o.Identity)

@@ -127,6 +127,7 @@ func (s *apiServer) addFixtures() {
 		}
 		s.must(store.Images.Create(ctx, i))
 	}
+	s.must(store.Txn().Create(&argonv1.DevicePool{Meta: meta("sample"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204"}}}).Commit(ctx))
 	for _, name := range []string{"key", "cert"} {
 		s.must(store.Secrets.Create(ctx, &argonv1.Secret{Meta: meta(name), Values: []*argonv1.SecretValue{{Version: 7}}}))
 	}
@@ -164,7 +165,7 @@ func (s *apiServer) reset(keep *catalog.State) {
 	s.t.Helper()
 	for {
 		st, txn := s.state(), s.parts.Store.Txn()
-		n := deleteNew(txn, &st.FloatingIPs, &keep.FloatingIPs) + deleteNew(txn, &st.Firewall, &keep.Firewall) +
+		n := deleteNew(txn, &st.FloatingIPs, &keep.FloatingIPs) + deleteNew(txn, &st.Firewall, &keep.Firewall) + deleteNew(txn, &st.DevicePools, &keep.DevicePools) +
 			deleteNew(txn, &st.Notifiers, &keep.Notifiers) + deleteNew(txn, &st.Apps, &keep.Apps) + deleteNew(txn, &st.Machines, &keep.Machines) +
 			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks) + deleteNew(txn, &st.Users, &keep.Users) + deleteNew(txn, &st.Groups, &keep.Groups)
 		// A project can be deleted only once it is empty.

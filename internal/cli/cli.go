@@ -28,6 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/dev"
+	"github.com/argon-cluster/argon/internal/cli/devicepool"
 	"github.com/argon-cluster/argon/internal/cli/disk"
 	"github.com/argon-cluster/argon/internal/cli/events"
 	"github.com/argon-cluster/argon/internal/cli/firewall"
@@ -109,7 +110,7 @@ several), or to a remote cluster after "argon login".`,
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess), apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewGetCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
-	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess), task.NewCommand(sess), events.NewLogsCommand(sess), notifier.NewCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
+	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess), task.NewCommand(sess), events.NewLogsCommand(sess), notifier.NewCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), devicepool.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
 		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
 	addGroup(root, "Users and projects", login.NewWebCommand(sess), login.NewCommand(sess), login.NewLogoutCommand(sess), login.NewWhoAmICommand(sess),
 		project.NewCommand(sess), user.NewCommand(sess), user.NewGroupCommand(sess), user.NewRoleCommand(sess),

@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/fence"
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
 	"github.com/argon-cluster/argon/internal/agent/imagestore"
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/agent/meter"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	agentnetwork "github.com/argon-cluster/argon/internal/agent/network"
@@ -44,6 +45,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/host/hostdev"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 	"github.com/argon-cluster/argon/internal/image"
@@ -98,6 +100,7 @@ type memberParts struct {
 	transport   *transport.Transport
 	agent       *agent.Agent
 	hypervisors hypervisor.Registry
+	devices     *hostdev.Manager
 	// containers runs app instances. It is nil if this server runs none.
 	containers *container.Engine
 	apps       *app.Services
@@ -193,6 +196,10 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	}
 	m.hypervisors = hypervisor.NewRegistry(s.Hypervisor, s.xen, containerDriver)
 	m.transport = s.newTransport(m)
+	m.devices = hostdev.New(hostdev.Options{
+		Root: "/", Dir: s.paths.deviceClaims(), Now: time.Now,
+		User: func(guestID string) uint32 { return s.users.Of(machine.MachineOf(guestID)) },
+	})
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
 		Identity:    shutdown.Run{DaemonID: s.member.Lease.RunID, StartID: s.startID},
@@ -205,6 +212,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Networks:    m.networks,
 		Dirs:        s.paths.guestDirs(),
 		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve, State: m.view.State},
+		Devices:     m.devices,
 		ImagePath:   m.images.Path,
 		Hypervisors: m.hypervisors,
 		Transport:   m.transport,
@@ -287,8 +295,8 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(),
 				Bridges: m.networks.Bridges(),
 				Nics:    m.networks.NICs(), Encryption: m.networks.Encryption(),
-				HostAddresses: agentnetwork.HostAddresses(s.Log),
-				BusyPercent:   busy, CpuLevel: processor, CpuName: cpuName, Architecture: host.Architecture(),
+				HostAddresses: agentnetwork.HostAddresses(s.Log), Inventory: m.devices.Inventory(),
+				BusyPercent: busy, CpuLevel: processor, CpuName: cpuName, Architecture: host.Architecture(),
 			}
 			record.SetCapability(observed, record.CapNetworks, m.networks.Supported())
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())

@@ -30,6 +30,7 @@ func LogDir(dir string) string { return filepath.Join(dir, "log") }
 func (p paths) adminSocket() string  { return filepath.Join(p.runDir, "admin.sock") }
 func (p paths) rbdSockets() string   { return filepath.Join(p.runDir, "rbd") }
 func (p paths) lastKnown() string    { return filepath.Join(p.runDir, "last-known.json") }
+func (p paths) deviceClaims() string { return filepath.Join(p.runDir, "device-claims") }
 func (p paths) cephClients() string  { return filepath.Join(p.runDir, "ceph-clients") }
 func (p paths) ceph() string         { return filepath.Join(p.dir, "ceph") }
 func (p paths) cephSockets() string  { return filepath.Join(p.runDir, "ceph-sockets") }

@@ -85,6 +85,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewShareServiceHandler(shareHandler{a}, options...))
 	mux.Handle(argonv1connect.NewStoreServiceHandler(storeHandler{a}, options...))
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(metricsHandler{a}, options...))
+	mux.Handle(argonv1connect.NewDevicePoolServiceHandler(devicePoolHandler{a}, options...))
 	mux.Handle(argonv1connect.NewNotifierServiceHandler(notifierHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
 	mux.Handle(argonv1connect.NewWatchServiceHandler(watchHandler{a}, options...))

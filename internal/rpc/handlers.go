@@ -348,6 +348,14 @@ func (h machineHandler) SetMachine(ctx context.Context, req *connect.Request[arg
 	return unary(ctx, req, h.api.machines, machineops.Machines.SetMachine)
 }
 
+func (h machineHandler) PauseMachine(ctx context.Context, req *connect.Request[argonv1.PauseMachineRequest]) (*connect.Response[argonv1.PauseMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.PauseMachine)
+}
+
+func (h machineHandler) UnpauseMachine(ctx context.Context, req *connect.Request[argonv1.UnpauseMachineRequest]) (*connect.Response[argonv1.UnpauseMachineResponse], error) {
+	return unary(ctx, req, h.api.machines, machineops.Machines.UnpauseMachine)
+}
+
 func (h machineHandler) ResetMachine(ctx context.Context, req *connect.Request[argonv1.ResetMachineRequest]) (*connect.Response[argonv1.ResetMachineResponse], error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.ResetMachine)
 }

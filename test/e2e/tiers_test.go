@@ -40,9 +40,9 @@ var longTier = []string{
 	// Shares in Ceph.
 	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
 	// Several power cycles of a whole cluster.
-	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults",
+	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults", "TestStartOrder", "TestPause",
 	// These tests run inside an emulated machine that acts as the server.
-	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only",
+	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only", "TestPassthrough",
 	// These tests emulate Xen hosts or other architectures.
 	"TestXenConformance", "TestXenCluster", "TestXenPreCopy", "TestXenMachines", "TestXenGuests", "TestArchitectures", "TestARM64Server",
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many

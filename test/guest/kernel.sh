@@ -1,7 +1,7 @@
 #!/bin/bash
-# Extracts Debian's cloud kernel package into a directory, with paths relative to /.
+# Extracts a Debian kernel package into a directory, with paths relative to /.
 #
-#   kernel.sh OUTPUT
+#   kernel.sh OUTPUT [PACKAGE]
 set -euo pipefail
 
 output=$1
@@ -9,5 +9,5 @@ if [[ -e $output ]]; then
 	exit 0
 fi
 rm -rf "$output.new"
-"$(dirname "$0")/packages.sh" "$output.new" linux-image-cloud-amd64
+"$(dirname "$0")/packages.sh" "$output.new" "${2:-linux-image-cloud-amd64}"
 mv "$output.new" "$output"

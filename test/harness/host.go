@@ -43,6 +43,13 @@ type DebianHost struct {
 	// RealTime gives the host the real clock. By default its clock counts instructions and skips
 	// sleeps, so that its timing does not depend on the local load.
 	RealTime bool
+	// Hardware lists additional arguments for the emulator. A host with such hardware gets Debian's
+	// generic kernel, because the cloud kernel has few drivers.
+	Hardware []string
+	// Setup is a script that Join runs before it starts the server.
+	Setup string
+	// Index distinguishes the hosts that join the same cluster.
+	Index int
 }
 
 // Run runs a shell script as root on the host and returns the output. The test fails unless the
@@ -68,6 +75,10 @@ func (h DebianHost) arguments(t testing.TB, script string) []string {
 		t.Fatal(err)
 	}
 	kernel := Kernel(t)
+	if len(h.Hardware) > 0 {
+		kernel += "-generic"
+		buildGuest(t, "kernel.sh", kernel, "linux-image-amd64")
+	}
 	args := append([]string{kernel, file}, h.Programs...)
 	for _, path := range h.Files {
 		args = append(args, "file:"+path)
@@ -83,10 +94,10 @@ func (h DebianHost) arguments(t testing.TB, script string) []string {
 	qemu := []string{
 		"-accel", "tcg,thread=single", "-cpu", "max,la57=off", "-m", "2048",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-kernel", images[0], "-initrd", initial,
-		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check",
+		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check intel_iommu=on iommu=pt",
 	}
 	if !h.RealTime {
 		qemu = append(qemu, "-icount", "shift=0,sleep=off")
 	}
-	return qemu
+	return append(qemu, h.Hardware...)
 }

@@ -2,6 +2,7 @@ package harness
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os/exec"
 	"regexp"
@@ -21,6 +22,7 @@ mkfs.ext4 -q /disk
 mount -o loop /disk /var/lib
 ip link set eth0 up
 ip address add %[2]s/24 dev eth0
+%[4]s
 argon server --address %[2]s &
 until argon status 2>&1 | grep -q unconfigured; do sleep 1; done
 argon join %[3]s
@@ -29,11 +31,11 @@ wait
 `
 
 // Join runs an Argon server on the host until the test ends, and adds it to a cluster that has
-// network namespaces. The flags are passed to `argon join`. A cluster can have one such server.
-func (h DebianHost) Join(c *Cluster, name string, flags ...string) {
+// network namespaces. The flags are passed to `argon join`. The result cuts the host's power.
+func (h DebianHost) Join(c *Cluster, name string, flags ...string) (powerOff func()) {
 	t := c.T
 	t.Helper()
-	address, err := c.AddTap(t.Context(), name, 0)
+	address, err := c.AddTap(t.Context(), name, h.Index)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,9 +43,10 @@ func (h DebianHost) Join(c *Cluster, name string, flags ...string) {
 	h.RealTime = true
 	h.Programs = append([]string{Binary(t), "mkfs.ext4"}, h.Programs...)
 	h.Modules = append([]string{"virtio_pci", "virtio_net"}, h.Modules...)
-	script := fmt.Sprintf(joinScript, name, address, strings.Join(append([]string{c.S(1).Address, token}, flags...), " "))
-	nic := []string{"-nic", "tap,model=virtio-net-pci,script=no,downscript=no,ifname=" + name}
-	cmd, out := exec.CommandContext(t.Context(), hostEmulator, slices.Concat(h.arguments(t, script), nic)...), &Buffer{}
+	script := fmt.Sprintf(joinScript, name, address, strings.Join(append([]string{c.S(1).Address, token}, flags...), " "), h.Setup)
+	nic := []string{"-nic", fmt.Sprintf("tap,model=virtio-net-pci,script=no,downscript=no,ifname=%s,mac=52:54:00:12:35:%02x", name, h.Index)}
+	ctx, powerOff := context.WithCancel(t.Context())
+	cmd, out := exec.CommandContext(ctx, hostEmulator, slices.Concat(h.arguments(t, script), nic)...), &Buffer{}
 	cmd.Stdout, cmd.Stderr = out, out
 	if err := c.AtClients(cmd.Start); err != nil {
 		t.Fatal(err)
@@ -60,4 +63,5 @@ func (h DebianHost) Join(c *Cluster, name string, flags ...string) {
 		}
 		return bytes.Contains(out.Bytes(), []byte("the server has joined"))
 	})
+	return powerOff
 }

@@ -135,6 +135,8 @@ type machineSeen struct {
 	// doing describes a slow operation that must finish before the guest starts, or is empty if
 	// there is none.
 	doing string
+	// orderBlocker explains why the start order delays the machine, or is empty if it does not.
+	orderBlocker string
 	// retryAt and failure are set after a failed start or a crash.
 	retryAt time.Time
 	failure string
@@ -171,6 +173,7 @@ const (
 	// pressAgain presses the power button again if the guest has not shut down.
 	pressAgain
 	kill
+	pause
 	resume
 	// limit applies the recorded limits to a guest.
 	limit
@@ -198,7 +201,7 @@ const (
 )
 
 func (s machineStep) String() string {
-	return [...]string{"none", "adopt", "start", "press power", "press power again", "kill", "resume", "limit", "grow", "reap", "check", "restore", "receive", "announce", "resume after migration", "forward", "change", "reload secrets"}[s]
+	return [...]string{"none", "adopt", "start", "press power", "press power again", "kill", "pause", "resume", "limit", "grow", "reap", "check", "restore", "receive", "announce", "resume after migration", "forward", "change", "reload secrets"}[s]
 }
 
 // nextForMachine returns a machine's next step and the epoch of the guest that it applies to. m is
@@ -215,7 +218,7 @@ func nextForMachine(m *argonv1.Machine, serverID string, seen machineSeen, allow
 	switch {
 	case reconcile.MigratesTo(m, serverID) && m.GetAssignment().GetMigration().GetPhase() == preparing && seen.disks.ready:
 		return receive, m.GetAssignment().GetMigration().GetEpoch()
-	case !reconcile.AssignedTo(m, serverID):
+	case !reconcile.AssignedTo(m, serverID), seen.orderBlocker != "":
 		return noMachineStep, 0
 	case m.GetRun().GetResume() != nil:
 		return nextForResume(m, seen.disks), m.GetAssignment().GetEpoch()
@@ -257,11 +260,8 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	if g.isHalted(now) {
 		return kill // The machine is restarted after the kill.
 	}
-	if leftPaused(m, g) && allowed && now.Sub(g.resumedAt) >= reconcile.FirstPause {
-		return resume
-	}
-	if pausedByIOError(g) && (!disks.full || now.Sub(g.resumedAt) >= resumeInterval) && now.Sub(g.resumedAt) >= reconcile.FirstPause {
-		return resume
+	if step := nextForVCPUs(m, g, disks, allowed, now); step != noMachineStep {
+		return step
 	}
 	if g.limits.unknown || g.limits.set != limitsOf(m) {
 		return limit
@@ -279,6 +279,29 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 		return change
 	}
 	return noMachineStep
+}
+
+// nextForVCPUs returns the step that pauses or resumes a guest that should stay on this server.
+func nextForVCPUs(m *argonv1.Machine, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
+	switch waited := now.Sub(g.resumedAt); {
+	case neverRan(g) && m.GetSpec().GetCpuset() != "":
+		return kill // The interrupted start may not have pinned the guest.
+	case m.GetRun().GetPaused():
+		if allowed && g.status.State == hypervisor.Running {
+			return pause
+		}
+	case waited < reconcile.FirstPause:
+	case leftPaused(m, g) && allowed, pausedByIOError(g) && (!disks.full || waited >= resumeInterval):
+		return resume
+	}
+	return noMachineStep
+}
+
+// staysPaused reports whether a guest that is found paused was paused by a user, and not by a
+// migration. A migrated guest must be resumed once, because QEMU activates its disks only then.
+func staysPaused(m *argonv1.Machine) bool {
+	last := m.GetAssignment().GetLastMigration()
+	return m.GetRun().GetPaused() && m.GetAssignment().GetMigration() == nil && (last == nil || last.GetFailure() != "" || last.GetResumed() != nil)
 }
 
 // haltTimeout is how long a guest's process may stay halted by a signal such as SIGSTOP before the

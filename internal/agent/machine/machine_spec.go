@@ -25,6 +25,7 @@ type launcher struct {
 	networks  Networks
 	dirs      Dirs
 	seeds     Seeds
+	devices   Devices
 	imagePath func(id string) string
 }
 
@@ -89,6 +90,9 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 	if spec.Kernel, err = l.kernelOf(m); err != nil {
 		return hypervisor.Spec{}, err
 	}
+	if err := l.dedicate(ctx, &spec, m); err != nil {
+		return hypervisor.Spec{}, err
+	}
 	// Connect the NICs last, because plug opens devices that the caller must close.
 	err = l.plug(&spec, m, h, g.networkKind())
 	return spec, err
@@ -147,6 +151,7 @@ func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, 
 		}
 		m.Assignment.ActiveHardware = hardware(m)
 		m.Assignment.FormerServerId = "" // the volumes have been taken over
+		m.Run.Paused = false
 		observation{state: stateStarting}.apply(m, l.ServerID, l.Now())
 		return nil
 	})
@@ -162,6 +167,7 @@ func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, 
 // cleanUp releases the ports and directory of a guest that has exited or failed to start.
 func (l *launcher) cleanUp(g *guest) {
 	l.ports.Close(g.id)
+	l.releaseDevices(g.id)
 	machineID, _, _ := ParseGuestID(g.id)
 	l.dirs.Remove(g.id, machineID)
 	l.table.mu.Lock()

@@ -53,6 +53,9 @@ func (p *Pass) forgetConsoles() {
 func (p *Pass) planMachines() {
 	rc := p.rc
 	p.forgetConsoles()
+	if p.plan.Allowed && rc.table.firstLeased.IsZero() {
+		rc.table.firstLeased = p.plan.Now
+	}
 	for m := range p.plan.State.MachinesOn(rc.ServerID) {
 		rc.table.machine(m.GetMeta().GetId())
 	}
@@ -115,6 +118,8 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 		}
 		j.Urgent = true
 		j.Run = func(ctx context.Context) error { return rc.kill(ctx, m, g, why) }
+	case pause:
+		j.Run = func(ctx context.Context) error { return rc.pause(ctx, g) }
 	case resume:
 		j.Run = func(ctx context.Context) error { return rc.resume(ctx, m, g) }
 	case limit:
@@ -181,6 +186,7 @@ func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) ma
 	if why := p.missingPrerequisite(m); why != "" && len(local.guests) == 0 {
 		seen.disks.ready, seen.disks.waitReason = false, cmp.Or(seen.disks.waitReason, why)
 	}
+	seen.orderBlocker = p.startOrderBlocker(m, local)
 	switch {
 	case seen.disks.waitReason == "" || len(local.guests) == 0:
 		local.waitingSince = time.Time{}
@@ -261,6 +267,7 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 	defer cancel()
 	handle, err := g.driver.Adopt(ctx, g.id)
 	if errors.Is(err, os.ErrNotExist) {
+		rc.launcher.releaseDevices(g.id)
 		rc.table.mu.Lock()
 		defer rc.table.mu.Unlock()
 		delete(rc.table.machine(id).guests, g.epoch)
@@ -287,7 +294,7 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 	if slices.Contains(g.driver.Capabilities().Kinds, hypervisor.KindXenDomain) {
 		g.acceleration = hypervisor.Xen
 	}
-	if status.State == hypervisor.Receiving || status.Reason == hypervisor.ByRequest {
+	if status.State == hypervisor.Receiving || status.Reason == hypervisor.ByRequest && !staysPaused(m) {
 		_ = rc.table.transition(g, receiveBegan, "") // The job that paused the guest no longer exists.
 	}
 	rc.table.mu.Unlock()

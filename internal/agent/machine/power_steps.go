@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// This file stops, kills and resumes guests.
+// This file stops, kills, pauses and resumes guests.
 
 func (rc *Reconciler) pressPower(ctx context.Context, g *guest) error {
 	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
@@ -54,6 +54,15 @@ func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, re
 		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", restartReason))
 	}
 	return nil
+}
+
+func (rc *Reconciler) pause(ctx context.Context, g *guest) error {
+	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
+	defer cancel()
+	if err := g.handle.Pause(ctx); err != nil {
+		return fmt.Errorf("pause guest %s: %w", g.id, err)
+	}
+	return rc.table.refreshStatus(ctx, g)
 }
 
 func (rc *Reconciler) resume(ctx context.Context, m *argonv1.Machine, g *guest) error {

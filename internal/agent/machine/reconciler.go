@@ -37,6 +37,8 @@ type Options struct {
 	Networks Networks
 	Dirs     Dirs
 	Seeds    Seeds
+	// Devices is nil if the server passes no devices through.
+	Devices Devices
 	// ImagePath returns the path of this server's copy of an image.
 	ImagePath func(id string) string
 	// Hypervisors holds the drivers that run this server's workloads.
@@ -66,7 +68,7 @@ type Reconciler struct {
 // New returns a Reconciler. Call Scan before the first pass.
 func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
 	t := &guestTable{Env: env, jobs: jobs, machines: map[string]*machine{}, consoles: map[string]bool{}}
-	l := &launcher{Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds, imagePath: o.ImagePath}
+	l := &launcher{Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds, devices: o.Devices, imagePath: o.ImagePath}
 	hp := &hotplug{Env: env, table: t, launcher: l, volumes: o.Volumes}
 	return &Reconciler{
 		Env: env, jobs: jobs, ports: o.Ports, dirs: o.Dirs, drivers: o.Hypervisors, startLimit: o.StartLimit,
@@ -109,6 +111,7 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list guests: %w", err)
 	}
+	rc.launcher.releaseOrphanedDevices(guests)
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
 	clear(rc.table.machines)

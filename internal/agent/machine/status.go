@@ -41,6 +41,8 @@ type observation struct {
 	devices string
 	// unhealthy is set if the health check is failing.
 	unhealthy bool
+	// awaitsOrder is set while the start order delays the machine.
+	awaitsOrder bool
 	// diskSizes are the sizes of the disks as announced to the guest.
 	diskSizes []*argonv1.DiskSize
 }
@@ -73,6 +75,8 @@ func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool
 		return observation{state: stateStopped, reason: whyStopped(m)}, true
 	case !allowed:
 		return observation{}, false
+	case seen.orderBlocker != "":
+		return observation{state: stateStarting, reason: seen.orderBlocker, awaitsOrder: true}, true
 	case seen.failure != "":
 		return observation{state: stateFailed, reason: seen.failure}, true
 	}
@@ -114,6 +118,8 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 		o.state, o.reason = stateStopping, "powered off from inside"
 	case g.status.State == hypervisor.Halted:
 		o.state, o.reason = statePaused, processHalted
+	case g.status.State == hypervisor.Paused && m.GetRun().GetPaused():
+		o.state, o.reason = statePaused, "paused by a user"
 	case g.status.State == hypervisor.Paused:
 		o.state, o.reason = statePaused, cmp.Or(disks.waitReason, string(g.status.Reason))
 	case disks.waitReason != "":
@@ -132,7 +138,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	next := &argonv1.MachineStatus{
 		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: reconcile.Sanitize(o.reason),
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
-		Guest:        o.guest,
+		Guest: o.guest, AwaitsStartOrder: o.awaitsOrder,
 		LimitsDetail: o.limits, DevicesDetail: o.devices, Unhealthy: o.unhealthy, DiskSizes: o.diskSizes,
 	}
 	if record.GuestIn(o.state) && next.Acceleration == argonv1.Acceleration_ACCELERATION_UNSPECIFIED {
@@ -186,6 +192,9 @@ func statusEvent(m *argonv1.Machine, old *argonv1.MachineStatus, serverName stri
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-unpaused", "resumed")
 		}
 	case statePaused:
+		if m.GetRun().GetPaused() {
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-paused", now.GetReason())
+		}
 		if started { // The guest started paused, because a disk was not ready.
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-started",
 				fmt.Sprintf("running on %s (%s), but paused: %s", serverName, record.FormatEnum(now.GetAcceleration()), now.GetReason()))

@@ -22,6 +22,8 @@ type guestTable struct {
 	consoles map[string]bool
 	// probe is the result of the acceleration probe, or nil until the probe has succeeded.
 	probe *hypervisor.Probe
+	// firstLeased is the time of the first pass in which this daemon was allowed to start guests.
+	firstLeased time.Time
 	// leaving is set by ShutDown and never cleared.
 	leaving bool
 }
@@ -38,6 +40,7 @@ type machine struct {
 	epoch uint64
 	// lastStart is the time of the last attempt to start a guest.
 	lastStart time.Time
+	orderWait orderWait
 	// doing describes a slow operation that precedes the guest's start.
 	doing string
 	// migration is the ID of the last migration seen, and orderedAt is when it was first seen.

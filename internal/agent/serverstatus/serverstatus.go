@@ -99,6 +99,7 @@ func report(s, now *argonv1.Server) {
 	s.Nics, s.Encryption = now.GetNics(), now.GetEncryption()
 	s.HostAddresses = now.GetHostAddresses()
 	s.BusyPercent = now.GetBusyPercent()
+	s.Inventory = now.GetInventory()
 	s.Architecture, s.CpuLevel, s.CpuName = now.GetArchitecture(), now.GetCpuLevel(), now.GetCpuName()
 }
 

@@ -66,7 +66,7 @@ func resumeCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "resume NAME",
-		Short: "Resume a suspended machine, or restore a checkpoint",
+		Short: "Resume a suspended or paused machine, or restore a checkpoint",
 		Long: `Resumes a suspended machine. With --from, a stopped machine resumes from a
 checkpoint: its disks are rolled back, and all later writes are lost. The whole
 checkpoint is verified before anything is changed.`,

@@ -77,7 +77,7 @@ networks (see "argon network"), or --network user to join none.`,
 // showNew prints a newly created machine. It first waits for the machine to run, unless the machine
 // was created in the stopped state.
 func showNew(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.MachineView, stopped bool, wait cliflag.Wait, f output.Format) error {
-	if stopped {
+	if stopped || v.GetMachine().GetSpec().GetTemplate() {
 		return printMachine(sess, f, v)
 	}
 	return waitAndPrint(ctx, sess, c, v.GetMachine().GetMeta().GetName(), wait, UntilRunning(), f)

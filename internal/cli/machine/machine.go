@@ -33,7 +33,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		startCommand(sess), stopCommand(sess), snapshot.NewMachineCommand(sess), removeCommand(sess), migrateCommand(sess), consoleCommand(sess),
 		checkpointCommand(sess), suspendCommand(sess), resumeCommand(sess), cloneCommand(sess),
 		cloudInitCommand(sess), networkCommand(sess), vncCommand(sess), screenshotCommand(sess), setCommand(sess),
-		resetCommand(sess), restartCommand(sess), renameCommand(sess),
+		pauseCommand(sess), unpauseCommand(sess), resetCommand(sess), restartCommand(sess), renameCommand(sess),
 		importCommand(sess), exportCommand(sess), profileCommand(sess), cdCommand(sess), floppyCommand(sess), diskCommand(sess))
 	cmd.Aliases = []string{"vm"}
 	return cmd
@@ -184,6 +184,13 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "limits not applied", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(v.GetMachine().GetStatus().GetLimitsDetail())
 	}},
+	{Name: "cpuset", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(v.GetMachine().GetSpec().GetCpuset()) }},
+	{Name: "huge pages", Value: hugePagesCell},
+	{Name: "host devices", Value: hostDevicesCell},
+	{Name: "server labels", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(output.Labels(v.GetMachine().GetSpec().GetServerLabels()))
+	}},
+	{Name: "start order", Value: startOrderCell},
 	{Name: "on failure", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetOnFailure()))
 	}},

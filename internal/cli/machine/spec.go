@@ -37,6 +37,7 @@ type specFlags struct {
 	antiAffinity, affinity string
 	model                  modelFlags
 	platform               platformFlags
+	scheduling             schedulingFlags
 	maxCPUs                uint32
 	maxMemory              cliflag.WholeSize
 	bootURL                string
@@ -79,6 +80,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.StringVar(&s.bootURL, "boot-url", "", "`URL` of the network boot (PXE) file that Argon offers by DHCP")
 	s.model.add(cmd)
 	s.platform.add(cmd)
+	s.scheduling.add(cmd)
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
 	completion.Words(cmd, "firmware", "bios", "uefi")
@@ -93,11 +95,13 @@ type specField struct {
 	put        func(*argonv1.MachineSpec) error
 }
 
+// put adapts a setter that cannot fail for use in a specField.
+func put(to func(*argonv1.MachineSpec)) func(*argonv1.MachineSpec) error {
+	return func(m *argonv1.MachineSpec) error { to(m); return nil }
+}
+
 func (s *specFlags) fields() []specField {
-	put := func(to func(*argonv1.MachineSpec)) func(*argonv1.MachineSpec) error {
-		return func(m *argonv1.MachineSpec) error { to(m); return nil }
-	}
-	return slices.Concat(s.model.fields(), s.platform.fields(), []specField{
+	return slices.Concat(s.model.fields(), s.platform.fields(), s.scheduling.fields(), []specField{
 		{"cpus", "cpus", put(func(m *argonv1.MachineSpec) { m.Cpus = s.cpus })},
 		{"memory", "memory_bytes", put(func(m *argonv1.MachineSpec) { m.MemoryBytes = s.memory.Bytes })},
 		{"max-cpus", "max_cpus", put(func(m *argonv1.MachineSpec) { m.MaxCpus = s.maxCPUs })},

@@ -114,7 +114,7 @@ func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool
 	if w.failedPermanently(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
 	}
-	if looks := fmt.Sprint(statusLine(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.lastSeen {
+	if looks := fmt.Sprint(statusLine(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.lastSeen || m.GetStatus().GetAwaitsStartOrder() {
 		w.lastSeen, w.changed = looks, now
 	}
 	stall := workload.StallTimeout

@@ -186,6 +186,14 @@ var Details = []output.Column[*argonv1.ServerView]{
 	{Name: "architecture", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Plain(record.FormatEnum(record.ServerArchitecture(v.GetServer())))
 	}},
+	{Name: "online cpus", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetInventory().GetCpuset()) }},
+	{Name: "huge pages", Value: func(v *argonv1.ServerView) output.Cell {
+		var pools []string
+		for _, p := range v.GetServer().GetInventory().GetHugePages() {
+			pools = append(pools, output.Bytes(p.GetTotalBytes())+" in pages of "+output.Bytes(p.GetPageBytes()))
+		}
+		return output.Plain(strings.Join(pools, ", "))
+	}},
 	{Name: "hypervisors", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(formatHypervisors(v.GetServer())) }},
 	{Name: "allowed roles", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Plain(record.RoleList(record.Roles(v.GetServer())))

@@ -34,6 +34,9 @@ func Addresses(m *argonv1.Machine) []string {
 }
 
 func MachineState(m *argonv1.Machine) output.Cell {
+	if m.GetSpec().GetTemplate() {
+		return output.Plain("template")
+	}
 	state := m.GetStatus().GetState()
 	c := output.Plain(record.FormatEnum(state))
 	switch state {

@@ -120,6 +120,7 @@ func (c checker) run(was, is, next *argonv1.Machine) {
 	if requested.GetBootOnce() == argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
 		next.Run.BootOnce = requested.GetBootOnce()
 	}
+	next.Run.Paused = old.GetPaused() && requested.GetPaused() // A new guest starts unpaused.
 	switch resume := requested.GetResume(); {
 	case resume == nil:
 		next.Run.Resume = nil

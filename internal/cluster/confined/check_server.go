@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/hostdev"
 )
 
 const (
@@ -44,7 +45,7 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 	if c.st.Cluster.GetHaPaused() != nil || !is.GetUnfenced() {
 		next.Unfenced = is.GetUnfenced()
 	}
-	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks, capabilities, stopAndStart} {
+	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks, capabilities, inventory, stopAndStart} {
 		if err := rule(was, is, next); err != nil {
 			return err
 		}
@@ -71,6 +72,19 @@ func mayChangeDrain(was, is *argonv1.Drain) bool {
 		return was.GetLeaving() && is == nil
 	}
 	return is.GetLeaving() && !is.GetEvacuate() && !is.GetAllowDowntime() && is.GetParallel() <= maxLeaveParallel
+}
+
+// inventory limits a server's report of its host resources. Placement scans the lists, and copies
+// the addresses of devices into the records of machines.
+func inventory(_, is, next *argonv1.Server) error {
+	const maxAddress, maxPageSizes = 64, 16
+	devices := is.GetInventory().GetDevices()
+	if len(devices) > hostdev.MaxDevices || len(is.GetInventory().GetHugePages()) > maxPageSizes ||
+		slices.ContainsFunc(devices, func(d *argonv1.HostDevice) bool { return len(d.GetAddress()) > maxAddress }) {
+		return denied("report an oversized inventory")
+	}
+	next.Inventory = is.GetInventory()
+	return nil
 }
 
 // stopAndStart lets a server report that it is stopping or has started.

@@ -94,6 +94,13 @@ var kinds = []kind{
 		write:      writeUser,
 	},
 	{
+		record:     catalog.KindDevicePool,
+		request:    &argonv1.CreateDevicePoolRequest{},
+		changeable: []string{"spec"},
+		read:       (*State).readDevicePools,
+		write:      writeDevicePool,
+	},
+	{
 		record:     catalog.KindStore,
 		request:    &argonv1.CreateStoreRequest{},
 		changeable: []string{"spec.replicas", "spec.external.monitors"},
@@ -131,8 +138,9 @@ var kinds = []kind{
 			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_failure", "spec.checkpoint_interval", "spec.checkpoints_kept",
 			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container", "spec.shares",
 			"spec.model.hypervisor", "spec.model.xen_mode", "spec.direct_boot",
+			"spec.start_order", "spec.start_delay", "spec.server_labels", "spec.template", "spec.cpuset", "spec.huge_page_bytes", "spec.device_pools",
 		},
-		needsStop: []string{"spec.model", "spec.direct_boot"},
+		needsStop: []string{"spec.model", "spec.direct_boot", "spec.template", "spec.cpuset", "spec.huge_page_bytes", "spec.device_pools"},
 		createOnly: []string{
 			"image", "storage", "cd", "floppy", "on", "spec.cloud_init", "spec.container.image_id",
 			"volumes.local", "volumes.file_system", "volumes.storage",

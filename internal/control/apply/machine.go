@@ -18,6 +18,7 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 	if have.GetSpec().GetModel() == nil && want.GetSpec().GetModel() != nil {
 		have.Spec.Model = &argonv1.Model{} // Only some of its fields can change, so each is compared separately.
 	}
+	want.Stopped = want.GetStopped() || want.GetSpec().GetTemplate()
 	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
 	// volume beyond it.
 	sizeOf := func(volume string, desired uint64) uint64 {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/accessops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/deviceops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
@@ -40,6 +41,7 @@ type Service struct {
 	Machines    machineops.Machines
 	Apps        appops.Apps
 	Shares      shareops.Shares
+	DevicePools deviceops.Pools
 	Notifiers   notifierops.Notifiers
 	Stores      storeops.Stores
 	Firewall    networkops.Firewall
@@ -59,6 +61,7 @@ func NewService(p *ops.Parts, freezer *volumeops.Freezer, call CallFunc) Service
 		Machines:    machineops.Machines{Parts: p, Freezer: freezer},
 		Apps:        appops.Apps{Parts: p},
 		Shares:      shareops.Shares{Parts: p},
+		DevicePools: deviceops.Pools{Parts: p},
 		Notifiers:   notifierops.Notifiers{Parts: p},
 		Stores:      storeops.Stores{Parts: p},
 		Firewall:    networkops.Firewall{Parts: p},

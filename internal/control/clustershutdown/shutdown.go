@@ -2,6 +2,7 @@ package clustershutdown
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -33,7 +34,7 @@ const (
 func Begin(previous *argonv1.ClusterShutdown, id string, now time.Time) *argonv1.ClusterShutdown {
 	s := &argonv1.ClusterShutdown{Id: id, Since: timestamppb.New(now), Phase: record.ShutdownStopping, Priority: argonv1.Priority_PRIORITY_LOW}
 	if previous != nil {
-		s.Priority = previous.GetPriority()
+		s.Priority, s.StartOrders = previous.GetPriority(), previous.GetStartOrders()
 	}
 	return s
 }
@@ -125,25 +126,32 @@ func restarts(st *catalog.State) (some, all bool) {
 }
 
 // nextStopping raises the priority in s once the workloads that s holds have stopped or are
-// overdue, and completes the shutdown once no workload is left.
+// overdue, and completes the shutdown once no workload is left. Within a priority, each project
+// goes through its start order in reverse at its own pace.
 func nextStopping(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Duration) *argonv1.ClusterShutdown {
 	active, _ := activeWorkloads(st)
 	if len(active) == 0 {
-		s.Phase, s.Priority = record.ShutdownStopped, argonv1.Priority_PRIORITY_HIGHEST
+		s.Phase, s.Priority, s.StartOrders = record.ShutdownStopped, argonv1.Priority_PRIORITY_HIGHEST, nil
 		return s
 	}
 	var running []*argonv1.Machine
+	stopping, nextOrders := map[string]bool{}, map[string]uint32{} // by project
 	for _, m := range active {
-		switch {
+		switch project := m.GetMeta().GetProject(); {
+		case record.AwaitsStopOrder(s, m):
+			nextOrders[project] = max(nextOrders[project], m.GetSpec().GetStartOrder())
 		case !record.HeldByShutdown(st.Cluster, m):
 			running = append(running, m)
 		case waited < record.StopTimeout(m)+stopMargin:
-			return s
+			// A file server stops only after its clients, so they must not wait for it.
+			stopping[project] = stopping[project] || !record.IsFileServer(m.GetSpec())
 		}
 	}
-	if len(running) > 0 {
-		s.Priority = slices.MinFunc(running, byPriority).GetSpec().GetPriority()
+	if len(stopping)+len(nextOrders) == 0 && len(running) > 0 {
+		s.Priority, s.StartOrders = slices.MinFunc(running, byPriority).GetSpec().GetPriority(), nil
 	}
+	maps.DeleteFunc(nextOrders, func(project string, _ uint32) bool { return stopping[project] })
+	proto.Merge(s, &argonv1.ClusterShutdown{StartOrders: nextOrders})
 	return s
 }
 
@@ -157,6 +165,7 @@ func nextStarting(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Dur
 		case !record.ToRun(m):
 		case record.HeldByShutdown(st.Cluster, m):
 			held = append(held, m)
+		case m.GetStatus().GetAwaitsStartOrder(): // One project's start delays must not hold up other projects.
 		case !record.Healthy(m) && m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_FAILED:
 			starting = true
 		}

@@ -2,6 +2,7 @@ package clustershutdown
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -132,5 +133,25 @@ func TestStepClock(t *testing.T) {
 		if got := c.elapsed(tt.st, start.Add(time.Duration(i)*time.Hour)); got != tt.want {
 			t.Errorf("hour %d: elapsed = %v, want %v", i, got, tt.want)
 		}
+	}
+}
+
+func TestProjectsStopInReverseOrderIndependently(t *testing.T) {
+	st := cluster(step(record.ShutdownStopping, normal), slices.Repeat([]change{machine("a", normal, running)}, 5)...)
+	all := slices.Collect(st.Machines.Values())
+	all[1].Spec.StartOrder, all[2].Spec.StartOrder, all[4].Spec.StartOrder = 20, 10, 30
+	all[3].Meta.Project, all[4].Meta.Project = "slow", "slow"
+	for i, want := range []string{"m0m3", "m0m1m3", "m0m1m2m3", "m0m1m2m3", "m0m1m2m3m4"} {
+		st.Cluster.Shutdown = next(st, 0)
+		held := ""
+		for _, m := range all {
+			if record.HeldByShutdown(st.Cluster, m) {
+				held += m.GetMeta().GetName()
+			}
+		}
+		if held != want {
+			t.Fatalf("after %d machines have stopped, the shutdown holds %s, want %s", i, held, want)
+		}
+		all[i].Status.State = stopped
 	}
 }

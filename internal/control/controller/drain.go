@@ -85,10 +85,10 @@ func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err erro
 	switch {
 	case record.IsContainer(m):
 		return "", errors.New("it is an app instance, which cannot be live-migrated")
-	case !record.Running(m):
+	case !machines.CanSend(m):
 		return "", errors.New("it is not running")
-	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return "", fmt.Errorf("it uses %s, which prevent live migration", hardware.MigrationObstacle(m.GetSpec().GetModel()))
+	case !hardware.Migratable(m.GetSpec()):
+		return "", fmt.Errorf("it uses %s, which prevent live migration", hardware.MigrationObstacle(m.GetSpec()))
 	case failed != nil && placement.Alive(p.st, failed.GetToServerId()) && !p.interruptedByOutage(failed):
 		return "", fmt.Errorf("live migration failed: %s", failed.GetFailure())
 	}
@@ -123,9 +123,7 @@ func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
 			continue
 		}
 		if to, err := machines.Place(ledger, m); err == nil {
-			next := proto.CloneOf(m)
-			next.Assignment.ServerId = to
-			ledger.PutMachine(next)
+			machines.Reassign(ledger, m, to)
 		}
 	}
 	return ledger

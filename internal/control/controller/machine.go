@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
@@ -59,6 +60,7 @@ func (p *Planner) machine(m *argonv1.Machine) {
 			p.beginMove(m)
 		}
 	case workload.Stay:
+		p.relocate(m)
 	}
 }
 
@@ -160,6 +162,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 	next, events = placed, append(events, policyEvents...)
 	next.Assignment.FormerServerId = machines.PromisedServer(p.st, m)
 	workload.Assign(next.Assignment, serverID)
+	next.Assignment.Devices = placement.AllocateDevices(p.st, next, p.st.Servers.Get(serverID))
 	next.Run.StartOn = ""
 	if record.Restarting(m.GetAssignment()) {
 		next.Run.ForceStop = false

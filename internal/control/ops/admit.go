@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
 
@@ -41,6 +42,9 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 	}
 	for _, w := range writes {
 		if err := checkReferences(next, w); err != nil {
+			return err
+		}
+		if err := admitDevices(st, txn, project, w, admin); err != nil {
 			return err
 		}
 		if !admin {
@@ -109,6 +113,27 @@ func checkReferences(next *catalog.State, w catalog.Write) error {
 	}
 	if i := next.Images.Get(spec.GetContainer().GetImageId()); i != nil && !next.Owns(i) {
 		return NotFound(catalog.KindImage, i.GetMeta().GetId())
+	}
+	return nil
+}
+
+// admitDevices rejects new devices from pools that do not exist or are not granted to the project.
+// A machine keeps the devices that a cluster admin gave it.
+func admitDevices(st *catalog.State, txn *catalog.Txn, project *argonv1.Project, w catalog.Write, admin bool) error {
+	had := slices.Clone(tenancy.SpecOf(w.Old).GetDevicePools())
+	for _, name := range tenancy.SpecOf(w.New).GetDevicePools() {
+		if i := slices.Index(had, name); i >= 0 {
+			had = slices.Delete(had, i, i+1)
+			continue
+		}
+		pool := placement.DevicePool(st, name)
+		switch {
+		case !admin && !slices.Contains(pool.GetSpec().GetProjects(), project.GetMeta().GetName()):
+			return Errorf(ReasonNotAllowed, "a cluster admin has not granted device pool %.64q to project %s", name, project.GetMeta().GetName())
+		case pool == nil:
+			return NotFound(catalog.KindDevicePool, name)
+		}
+		txn.Touch(proto.CloneOf(pool)) // This conflicts with a concurrent removal of the pool or the grant.
 	}
 	return nil
 }

@@ -109,7 +109,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(fmt.Errorf("%w %s", ErrCPULevel, record.FormatEnum(d.Level)),
 			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })
 	}
-	return must, only, nil
+	return append(must, dedicatedConditions(st, d.Dedicated)...), only, nil
 }
 
 // refusal is the key under which a failure to place a workload is cached. It is used only for a

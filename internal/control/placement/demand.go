@@ -60,6 +60,8 @@ type Demand struct {
 	// labels. Empty values match any server.
 	Zone   string
 	Labels map[string]string
+	// Dedicated is the machine if it has pinned CPUs, huge pages or host devices, and otherwise nil.
+	Dedicated *argonv1.Machine
 	// The On field, if set, is the only acceptable server. The First field, if set, is the
 	// preferred server, provided that it has capacity.
 	On, First string

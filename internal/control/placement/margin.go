@@ -89,7 +89,7 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 	memory, _ := sums(func(i int) float64 { return m.memory[i] })
 	for _, d := range m.kinds {
 		must, only, err := d.conditions(m.ledger.st)
-		if err != nil || only != "" {
+		if err != nil || only != "" || d.Dedicated != nil { // The proof covers only CPUs and memory.
 			return false
 		}
 		t := &chooser{Demand: &d, memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes}, at: -1}

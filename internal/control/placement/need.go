@@ -44,6 +44,9 @@ func NeedOf(m *argonv1.Machine) Need {
 	if h := m.GetAssignment().GetActiveHardware(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
 		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // After a shrink, keep the larger size reserved until the guest has released the memory.
 	}
+	if s.GetHugePageBytes() != 0 {
+		n.MemoryBytes = 0 // All of a server's huge pages already count as allocated.
+	}
 	if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
 		n.OverheadBytes = n.EmulatedBytes
 	}

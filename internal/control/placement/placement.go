@@ -24,7 +24,8 @@ func Alive(st *catalog.State, serverID string) bool {
 
 // Allocated returns the resources allocated on a server. CPUs and memory cover every machine that
 // is assigned or migrating to the server, whether or not it is running (the controller unassigns
-// stopped machines). Memory also covers Ceph's daemons. Disk covers the full size of every replica
+// stopped machines). Memory also covers Ceph's daemons and reserved huge pages.
+// Disk covers the full size of every replica
 // and image copy, because each may grow to that size. Disk overcommit is unlimited.
 func Allocated(st *catalog.State, serverID string) *argonv1.Resources {
 	cpus, memory := allocatedCompute(st, st.Servers.Get(serverID), serverID)
@@ -36,7 +37,7 @@ func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cp
 		cpus += m.GetSpec().GetCpus()
 		memory += NeedOf(m).MemoryOn(s)
 	}
-	return cpus, memory + cephMemory(cephrecord.DeployedStore(st), s)
+	return cpus, memory + hugePageMemory(s) + cephMemory(cephrecord.DeployedStore(st), s)
 }
 
 const (

@@ -3,6 +3,8 @@ package tenancy
 import (
 	"slices"
 
+	"github.com/dustin/go-humanize"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -47,6 +49,12 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "a share in a container"})
 		}
 		return needs
+	}
+	if spec.GetCpuset() != "" {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CPU_PINNING, "pinning to CPUs " + spec.GetCpuset()})
+	}
+	if page := spec.GetHugePageBytes(); page != 0 {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_HUGE_PAGES, humanize.IBytes(spec.GetMemoryBytes()) + " in huge pages of " + humanize.IBytes(page)})
 	}
 	if !canVirtualize(st, spec) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_EMULATION, "emulation"})

@@ -28,7 +28,7 @@ func Unassign(a *argonv1.Assignment) {
 	if a.GetServerId() != "" {
 		a.LastServerId = a.GetServerId()
 	}
-	a.ServerId, a.Move, a.Unfenced = "", nil, false
+	a.ServerId, a.Move, a.Unfenced, a.Devices = "", nil, false, nil
 }
 
 // RequestMove requests that a workload stop on its server and start on another.

@@ -180,6 +180,8 @@ func pcSetting(s *argonv1.MachineSpec) string {
 		return "floppy or network boot"
 	case s.GetMaxCpus() > 0 || s.GetMaxMemoryBytes() > 0:
 		return "vCPU or memory hot-plug"
+	case s.GetHugePageBytes() != 0 || len(s.GetDevicePools()) > 0:
+		return "huge pages or host devices"
 	case s.GetContainer() != nil:
 		return "disks that are built from container images"
 	}

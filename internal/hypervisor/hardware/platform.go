@@ -47,6 +47,8 @@ func XenObstacle(s *argonv1.MachineSpec) string {
 		return pcSetting(s)
 	case s.GetFirmware() == argonv1.Firmware_FIRMWARE_UEFI:
 		return "UEFI"
+	case s.GetCpuset() != "":
+		return "CPU pinning"
 	case s.GetLimits().GetDiskIops() > 0 || s.GetLimits().GetDiskBytesPerSecond() > 0:
 		return "disk limits"
 	case m.GetBoot() == argonv1.BootFrom_BOOT_FROM_CD && XenMode(m) != XenHVM:

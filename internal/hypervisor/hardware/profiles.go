@@ -237,11 +237,13 @@ func SupportsHotplug(m *argonv1.Model) bool {
 }
 
 // Migratable reports whether a guest with this hardware can be live-migrated or checkpointed.
-func Migratable(m *argonv1.Model) bool { return MigrationObstacle(m) == "" }
+func Migratable(s *argonv1.MachineSpec) bool { return MigrationObstacle(s) == "" }
 
 // MigrationObstacle names the devices whose state QEMU cannot save, or returns "" if there are none.
-func MigrationObstacle(m *argonv1.Model) string {
-	switch {
+func MigrationObstacle(s *argonv1.MachineSpec) string {
+	switch m := s.GetModel(); {
+	case len(s.GetDevicePools()) > 0:
+		return "passed-through host devices"
 	case !BoardOf(m.GetArchitecture()).Migratable:
 		return record.FormatEnum(m.GetArchitecture()) + " devices"
 	case Resolve(m).GetDiskBus() == nvme:

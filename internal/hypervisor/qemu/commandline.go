@@ -40,7 +40,7 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 		"-msg", "timestamp=on",
 		"-action", "shutdown=pause",
 		"-S",
-		"-chardev", "socket,id=monitor,server=on,wait=off,path=" + escape(monitorSocket(s.Dir)),
+		"-chardev", "socket,id=monitor,server=on,wait=" + monitorWait(s) + ",path=" + escape(monitorSocket(s.Dir)),
 		"-mon", "chardev=monitor,mode=control",
 		"-chardev", "socket,id=console,server=on,wait=off,path=" + escape(serial.Socket(s.Dir)) +
 			",logappend=on,logfile=" + escape(serial.LogPath(s.Dir)),
@@ -55,7 +55,7 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 		return nil, err
 	}
 	if b.IsPC() {
-		args = slices.Concat(args, pcArgs(s), backends, modelArgs(s), disks, seedArgs(s))
+		args = slices.Concat(args, pcArgs(s), backends, modelArgs(s), disks, seedArgs(s), hugePageArgs(s), hostDeviceArgs(s))
 	} else {
 		args = slices.Concat(args, b.machineArgs(s), backends, disks, b.deviceArgs(s))
 	}

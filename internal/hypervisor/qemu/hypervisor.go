@@ -106,7 +106,7 @@ func (h *Hypervisor) Receive(ctx context.Context, spec hypervisor.Spec) (hypervi
 // start launches QEMU and then calls the callback, which either boots the guest or prepares it for
 // an incoming migration.
 func (h *Hypervisor) start(ctx context.Context, spec hypervisor.Spec, begin func(*guest, context.Context) error, more ...string) (hypervisor.Guest, error) {
-	ctx, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout(spec))
 	defer cancel()
 	g, err := h.launch(ctx, spec, more...)
 	if err != nil {
@@ -165,7 +165,13 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 		// be killed.
 		return nil, h.abortStart(ctx, spec, fmt.Errorf("start QEMU: %w", err))
 	}
+	if err := prepareProcess(pid, spec); err != nil {
+		return nil, h.abortStart(ctx, spec, err)
+	}
 	g, err := h.attach(ctx, spec.ID, pid)
+	if err == nil {
+		err = g.pinVCPUs(ctx, spec.CPUSet)
+	}
 	if err == nil {
 		err = g.addTaps(ctx, spec)
 	}

@@ -269,7 +269,7 @@ func (s *saver) openStream(ctx context.Context) (*net.UnixConn, error) {
 // state is complete. The vCPUs stay paused until Resume is called, so a guest never runs on
 // truncated state.
 func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {
-	started, cancel := context.WithTimeout(ctx, hypervisor.StartTimeout)
+	started, cancel := context.WithTimeout(ctx, startTimeout(spec))
 	defer cancel()
 	g, err := h.launch(started, spec, incoming...)
 	if err != nil {

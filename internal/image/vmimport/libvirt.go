@@ -101,8 +101,9 @@ func (m *Machine) readDomain(from io.Reader) ([]element, error) {
 	if len(disks) > 0 {
 		h.Bus = busOf(disks[0], devices)
 	}
-	if len(devices.all("hostdev"))+len(devices.all("filesystem")) > 0 {
-		m.note("host devices and shared folders are not imported")
+	m.noteLibvirtHostResources(domain)
+	if len(devices.all("filesystem")) > 0 {
+		m.note("shared folders are not imported")
 	}
 	if domain.attr("type") == "xen" {
 		return disks, m.applyXen(h, cmp.Or(map[string]string{"hvm": "hvm", "xenpvh": "pvh"}[os.first("type").Text], "pv"))

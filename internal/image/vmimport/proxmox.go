@@ -87,6 +87,7 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 		}
 	}
 	m.applyConfig(h)
+	m.readProxmoxScheduling(conf)
 	return disks
 }
 

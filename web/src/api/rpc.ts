@@ -3,6 +3,7 @@ import { AppService } from "@/gen/argon/v1/app_service_pb";
 import { AuthService } from "@/gen/argon/v1/auth_service_pb";
 import { CheckpointService } from "@/gen/argon/v1/checkpoint_service_pb";
 import { ClusterService } from "@/gen/argon/v1/cluster_service_pb";
+import { DevicePoolService } from "@/gen/argon/v1/device_pool_service_pb";
 import { EventService } from "@/gen/argon/v1/event_service_pb";
 import { FirewallService } from "@/gen/argon/v1/firewall_service_pb";
 import { FloatingIPService } from "@/gen/argon/v1/floating_ip_service_pb";
@@ -27,6 +28,7 @@ export const rpc = {
   auth: AuthService.method,
   checkpoint: CheckpointService.method,
   cluster: ClusterService.method,
+  devicePool: DevicePoolService.method,
   event: EventService.method,
   firewall: FirewallService.method,
   floatingIp: FloatingIPService.method,

@@ -4,6 +4,7 @@ import { type Notifier } from "@/gen/argon/v1/notifier_service_pb";
 import { action, nameField, on, removal, type Values } from "@/lib/action";
 import { useQuery } from "@/lib/hooks";
 import { commaList } from "@/lib/parse";
+import { DevicePools } from "@/pages/servers/devices";
 import { col } from "@/ui/columns";
 import { Facts, Failure, Notices, serverLink, Time } from "@/ui/display";
 import { Card, Page } from "@/ui/layout";
@@ -166,6 +167,7 @@ export function SettingsPage() {
       <ConsoleAddress />
       <SingleSignOn />
       <Notifiers />
+      <DevicePools />
     </Page>
   );
 }

@@ -193,14 +193,21 @@ func namesOf[R record.Named](noun string, records *catalog.Records[R], skip func
 	return []string{describe.Names(noun, names)}
 }
 
-// dropReferences deletes a project's role bindings and tasks, which a later project of the same
-// name must not inherit.
+// dropReferences deletes a project's role bindings, device grants and tasks, which a later project
+// of the same name must not inherit.
 func dropReferences(st *catalog.State, txn *catalog.Txn, project string) {
 	inProject := func(b *argonv1.RoleBinding) bool { return b.GetProject() == project }
 	for _, sub := range subjects(st) {
 		if slices.ContainsFunc(*sub.roles, inProject) {
 			*sub.roles = slices.DeleteFunc(*sub.roles, inProject)
 			txn.Put(sub.record)
+		}
+	}
+	for pool := range st.DevicePools.Values() {
+		if slices.Contains(pool.GetSpec().GetProjects(), project) {
+			pool = proto.CloneOf(pool)
+			pool.Spec.Projects = slices.DeleteFunc(pool.Spec.Projects, func(name string) bool { return name == project })
+			txn.Put(pool)
 		}
 	}
 	for t := range st.Tasks.Values() {

@@ -26,6 +26,7 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 		return err
 	}
 	CompleteSpec(specOf(req))
+	req.Stopped = req.GetStopped() || req.GetSpec().GetTemplate()
 	if err := checkSpec(name, req.GetSpec()); err != nil {
 		return err
 	}

@@ -98,10 +98,12 @@ func checkCanCheckpoint(st *catalog.State, m *argonv1.Machine) error {
 		return ops.Errorf(ops.ReasonSuspended, "%s is suspended or being suspended", ops.Resource{Kind: "machine", Name: name})
 	case m.GetAssignment().GetMigration() != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s is being migrated to server %s: wait until the migration finishes", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
+	case isPaused(m):
+		return pausedError(m)
 	case !record.ToRun(m) || !record.Running(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is %s: only a running machine's memory can be saved", ops.Resource{Kind: "machine", Name: name}, stateWord(m))
-	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot save the memory of a machine with %s", ops.Resource{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec().GetModel()))
+	case !hardware.Migratable(m.GetSpec()):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: cannot save the memory of a machine with %s", ops.Resource{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
 		return ops.Errorf(ops.ReasonServerDown, "%s: its server %s is down", ops.Resource{Kind: "machine", Name: name}, ops.ServerName(st, m.GetAssignment().GetServerId()))
 	}
@@ -169,10 +171,14 @@ func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachin
 	return &argonv1.SuspendMachineResponse{Machine: apiview.Machine(st, m)}, nil
 }
 
-// ResumeMachine resumes a machine from a checkpoint. It returns once the request is recorded in the
-// catalog.
+// ResumeMachine resumes a machine from a checkpoint, or unpauses it. It returns once the request is
+// recorded in the catalog.
 func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
 	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+		if isPaused(m) && req.GetCheckpoint()+req.GetServer() == "" {
+			m.Run.Paused = false
+			return nil
+		}
 		server, err := targetServer(st, req.GetServer())
 		if err != nil {
 			return err
@@ -186,7 +192,7 @@ func (s Machines) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineR
 			return err
 		}
 		m.Run.Resume.ServerId, m.Run.Desired, m.Run.ForceStop = server, argonv1.DesiredState_DESIRED_STATE_RUNNING, false
-		return checkCanResume(st, m)
+		return cmp.Or(rejectTemplate(m), checkCanResume(st, m))
 	})
 	if err != nil {
 		return nil, err
@@ -239,6 +245,8 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 	case record.ToSuspend(m):
 		return ops.Errorf(ops.ReasonSuspended, "%s is suspended, so it cannot resume from a checkpoint", ops.Resource{Kind: "machine", Name: name}).
 			Suggest(ops.Remedy(ops.ActionResume, "machine", name), ops.Remedy(ops.ActionForceStop, "machine", name))
+	case len(m.GetSpec().GetDevicePools()) > 0:
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has passed-through host devices, which the checkpoint lacks: remove them first", ops.Resource{Kind: "machine", Name: name})
 	case record.Active(m):
 		return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first, because the checkpoint replaces its memory and disks", ops.Resource{Kind: "machine", Name: name})
 	}
@@ -268,6 +276,7 @@ func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	was := record.AsStarted(c.GetMachine())
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
 	m.Run.Detaching = nil
+	m.Spec.HugePageBytes = was.GetSpec().GetHugePageBytes() // The restored memory size must be a multiple of it.
 	m.Spec.Firmware, m.Spec.Model, m.Spec.DirectBoot = was.GetSpec().GetFirmware(), was.GetSpec().GetModel(), was.GetSpec().GetDirectBoot()
 	m.Spec.Networks, m.Spec.CloudInit = was.GetSpec().GetNetworks(), was.GetSpec().GetCloudInit()
 	m.Run.GenerationId = record.NextGeneration(was, catalog.NewGeneration())
@@ -361,6 +370,7 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
 	restoreCheckpointSpec(m, c)
+	m.Spec.ServerLabels = source.GetSpec().GetServerLabels()
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), networkops.CloneInterfaces(m.GetSpec().GetNetworks()), nil)
 	if err := networkops.JoinNetworks(st, m); err != nil {
 		return nil, err

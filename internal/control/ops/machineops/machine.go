@@ -192,7 +192,7 @@ func checkPlaceable(l *placement.Ledger, m *argonv1.Machine) error {
 		return ops.Errorf(ops.ReasonNoCapacity, "%s: %w", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, err)
 	}
 	if on := m.GetRun().GetStartOn(); on != "" && at != on {
-		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s lacks the required memory, CPUs, hypervisor or acceleration: choose another server, or let the cluster choose", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, ops.ServerName(l.State(), on))
+		return ops.Errorf(ops.ReasonNoCapacity, "%s: server %s lacks the required memory, CPUs, labels, devices, hypervisor or acceleration: choose another server, or let the cluster choose", ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, ops.ServerName(l.State(), on))
 	}
 	return nil
 }
@@ -236,6 +236,9 @@ func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineReq
 		if record.ToRun(m) && req.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
 			return ops.Errorf(ops.ReasonRunning, "%s is running or starting: stop it first to boot it once from another device", ops.Resource{Kind: "machine", Name: req.GetName()})
 		}
+		if isPaused(m) {
+			return pausedError(m)
+		}
 		if record.ToRun(m) {
 			return nil
 		}
@@ -249,7 +252,7 @@ func (s Machines) StartMachine(ctx context.Context, req *argonv1.StartMachineReq
 			}
 		}
 		m.Run.Desired, m.Run.ForceStop, m.Run.BootOnce = argonv1.DesiredState_DESIRED_STATE_RUNNING, false, req.GetBootOnce()
-		return cmp.Or(checkBoot(st, m), checkPlaceable(s.Parts.Ledgers.Of(st), m))
+		return cmp.Or(rejectTemplate(m), checkBoot(st, m), checkPlaceable(s.Parts.Ledgers.Of(st), m))
 	})
 	if err != nil {
 		return nil, err
@@ -269,7 +272,7 @@ func (s Machines) StopMachine(ctx context.Context, req *argonv1.StopMachineReque
 		if err := ops.CheckStoppable(st, m, "stop machine "+req.GetName()); err != nil {
 			return err
 		}
-		m.Run.Resume = nil
+		m.Run.Resume, m.Run.Paused = nil, false
 		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
 		return nil

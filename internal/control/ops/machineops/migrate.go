@@ -79,10 +79,10 @@ func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
 		return ops.Errorf(ops.ReasonBusy, "%s is already being moved off its server", ops.Resource{Kind: "machine", Name: name})
 	case !record.ToRun(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is not running: it is placed on a server when it starts, so it needs no migration", ops.Resource{Kind: "machine", Name: name})
-	case !record.Running(m):
+	case !machines.CanSend(m):
 		return ops.Errorf(ops.ReasonNotRunning, "%s is %s, and can only be migrated while it is running", ops.Resource{Kind: "machine", Name: name}, record.FormatEnum(status.GetState()))
-	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s has %s and cannot be live-migrated: stop it to move it", ops.Resource{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec().GetModel()))
+	case !hardware.Migratable(m.GetSpec()):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has %s and cannot be live-migrated: stop it to move it", ops.Resource{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
 	case machines.PendingCheckpoint(st, m) != nil:
 		return ops.Errorf(ops.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish", ops.Resource{Kind: "machine", Name: name})
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):

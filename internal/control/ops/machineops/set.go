@@ -81,7 +81,7 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		}
 		m.Meta.Name = to
 	}
-	if err := cmp.Or(checkBoot(st, m), checkResize(st, old, m)); err != nil {
+	if err := cmp.Or(checkBoot(st, m), checkResize(st, old, m), checkSchedulingChange(p.Ledgers, st, old, m)); err != nil {
 		return nil, err
 	}
 	later = apiview.PendingRestart(old, m)

@@ -70,7 +70,7 @@ const maxAffinityLen = 63
 // checkSpec validates a machine spec and normalizes its MAC addresses to the catalog's format.
 func checkSpec(name string, s *argonv1.MachineSpec) error {
 	stop, every := s.GetStopTimeout().AsDuration(), s.GetCheckpointInterval().AsDuration()
-	for _, d := range []*durationpb.Duration{s.GetStopTimeout(), s.GetCheckpointInterval()} {
+	for _, d := range []*durationpb.Duration{s.GetStopTimeout(), s.GetCheckpointInterval(), s.GetStartDelay()} {
 		if d != nil && (!d.IsValid() || d.GetNanos() != 0) { // an invalid duration could not be displayed
 			return ops.Invalidf("machine %s: invalid duration %v (want whole seconds)", name, d.AsDuration())
 		}
@@ -104,10 +104,13 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		return ops.Invalidf("machine %s: invalid stop timeout %v (want %v to %v)", name, stop, MinStopTimeout, MaxStopTimeout)
 	case every != 0 && every < minCheckpointEvery:
 		return ops.Invalidf("machine %s: invalid checkpoint interval %v (want at least %v)", name, every, minCheckpointEvery)
-	case every != 0 && !hardware.Migratable(s.GetModel()):
-		return ops.Invalidf("machine %s: checkpoints are not supported with %s: disable periodic checkpoints, or use other hardware", name, hardware.MigrationObstacle(s.GetModel()))
+	case every != 0 && !hardware.Migratable(s):
+		return ops.Invalidf("machine %s: checkpoints are not supported with %s: disable periodic checkpoints, or use other hardware", name, hardware.MigrationObstacle(s))
 	case s.GetCheckpointsKept() > maxCheckpoints:
 		return ops.Invalidf("machine %s: too many checkpoints to keep: %d (limit %d)", name, s.GetCheckpointsKept(), maxCheckpoints)
+	}
+	if err := checkScheduling(name, s); err != nil {
+		return err
 	}
 	if err := checkHardware(s); err != nil {
 		return ops.Invalidf("machine %s: %w", name, err)

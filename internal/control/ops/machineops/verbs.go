@@ -26,6 +26,9 @@ func (s Machines) ResetMachine(ctx context.Context, req *argonv1.ResetMachineReq
 	if err != nil {
 		return nil, err
 	}
+	if isPaused(m) {
+		return nil, pausedError(m)
+	}
 	if !here {
 		var res *argonv1.ResetMachineResponse
 		err := s.Parts.CallMachineServer(ctx, m, func(ctx context.Context, machines ops.MachinePeer) (err error) {
@@ -144,7 +147,7 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
 	ops.InheritLabels(m.GetMeta(), source.GetMeta())
-	m.Spec.VolumeIds, m.Spec.Ports = nil, nil
+	m.Spec.VolumeIds, m.Spec.Ports, m.Spec.Template = nil, nil, false
 	GuardSecrets(st, m.GetSpec(), txn)
 	GuardShares(st, m.GetSpec(), txn)
 	if req.GetStopped() {

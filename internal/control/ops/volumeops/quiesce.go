@@ -8,6 +8,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -113,6 +114,9 @@ func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Mach
 
 // FreezeLocal freezes a guest of this server.
 func (fr *Freezer) FreezeLocal(ctx context.Context, p *ops.Parts, m *argonv1.Machine) (freeze, error) {
+	if record.PausedByRequest(m) { // The guest agent could not respond.
+		return freeze{}, errors.New("machine is paused")
+	}
 	id := m.GetMeta().GetId()
 	unlock, err := fr.lock(ctx, id)
 	if err != nil {

@@ -147,8 +147,8 @@ func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN && m.GetSpec().GetModel().GetXenMode() == hardware.XenPV &&
 		m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS:
 		return "a Xen PV guest may be paused for the whole migration"
-	case !hardware.Migratable(m.GetSpec().GetModel()):
-		return "its " + hardware.MigrationObstacle(m.GetSpec().GetModel()) + " prevent live migration"
+	case !hardware.Migratable(m.GetSpec()):
+		return "its " + hardware.MigrationObstacle(m.GetSpec()) + " prevent live migration"
 	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
 		return HoldProposed
 	case last.GetFailure() == "" && within(moveCooldown, last.GetEnded(), now), within(moveCooldown, m.GetAssignment().GetLastBalanced(), now):

@@ -6,8 +6,10 @@
 package machines
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/dustin/go-humanize"
@@ -40,10 +42,13 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		NFSServer: needs.NFSServer, NFSClient: needs.NFSClient, CephFSGateway: needs.CephGateway, CephFSClient: needs.CephClient,
 	}
 	if !record.IsContainer(m) {
-		d.Platform = PlatformOf(st, m)
+		d.Platform, d.Labels = PlatformOf(st, m), m.GetSpec().GetServerLabels()
 		d.NoEmulation = lacks(st, m, argonv1.HostAccess_HOST_ACCESS_EMULATION)
 		d.Emulated = m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG
 		d.NoXen = m.GetSpec().GetDirectBoot() != nil && lacks(st, m, argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS)
+	}
+	if hardware.HasDedicated(m.GetSpec()) {
+		d.Dedicated = m
 	}
 	if c := m.GetInstanceOf(); c != nil {
 		g := st.Apps.Get(c.GetAppId())
@@ -194,7 +199,31 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return fmt.Errorf("the server has %d CPUs free, and the machine needs %d (overcommit ratio %d)",
 			free.GetCpus(), need.CPUs, record.CPUOvercommit(st.Cluster.GetSettings()))
 	}
+	return cmp.Or(CheckServerLabels(m, s), placement.CheckDedicated(st, m, s))
+}
+
+// CheckServerLabels returns an error if a server lacks a label that a machine requires.
+func CheckServerLabels(m *argonv1.Machine, s *argonv1.Server) error {
+	wanted := m.GetSpec().GetServerLabels()
+	for _, key := range slices.Sorted(maps.Keys(wanted)) {
+		if value, ok := s.GetMeta().GetLabels()[key]; !ok || value != wanted[key] {
+			return fmt.Errorf("server %s lacks the required label %s=%s", s.GetMeta().GetName(), key, wanted[key])
+		}
+	}
 	return nil
+}
+
+// CanSend reports whether a machine's guest is in a state in which it can be live-migrated. A Xen
+// guest must run, because it takes part in its own migration.
+func CanSend(m *argonv1.Machine) bool {
+	return record.Running(m) || record.PausedByRequest(m) && m.GetStatus().GetAcceleration() != argonv1.Acceleration_ACCELERATION_XEN
+}
+
+// Reassign moves a machine and its devices to another server in a ledger, for what-if placement.
+func Reassign(l *placement.Ledger, m *argonv1.Machine, serverID string) {
+	next, st := proto.CloneOf(m), l.State()
+	next.Assignment.ServerId, next.Assignment.Devices = serverID, placement.AllocateDevices(st, m, st.Servers.Get(serverID))
+	l.PutMachine(next)
 }
 
 // checkSamePlatform returns an error if a live migration between two servers would change the

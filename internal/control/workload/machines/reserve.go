@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -166,9 +164,7 @@ func (t *reserve) try(lost []string) verdict {
 		if err != nil {
 			return verdictNoCapacity
 		}
-		next := proto.CloneOf(m)
-		next.Assignment.ServerId = to
-		l.PutMachine(next)
+		Reassign(l, m, to)
 	}
 	return verdictFits
 }

@@ -16,10 +16,12 @@ import { bytes, enumName, exactSize } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { parseSize } from "@/lib/parse";
 import { leave, pathOf } from "@/lib/router";
+import { convertTemplate, editScheduling } from "@/pages/machines/scheduling";
 import { Bullets, Failure } from "@/ui/display";
 
 export function machineState(machine?: Machine): string {
   if (machine?.run?.desired === DesiredState.REMOVED) return "removing";
+  if (machine?.spec?.template) return "template";
   if (machine?.assignment?.migration) return "migrating";
   if (machine?.status?.state === MachineState.RUNNING && machine.status.unhealthy) return "unhealthy";
   return enumName(
@@ -149,7 +151,11 @@ const copy = (m: Named) =>
     ),
   });
 
+const unpause = (m: Named) =>
+  action(rpc.machine.unpauseMachine, { ...on(m, "Unpause", "machine unpause"), immediate: true });
+
 export function powerActions(m: Live<"machine">): Actions {
+  if (m.record.spec?.template) return [copy(m)];
   if (m.record.assignment?.migration)
     return [
       action(rpc.machine.cancelMigration, {
@@ -159,7 +165,7 @@ export function powerActions(m: Live<"machine">): Actions {
     ];
   switch (m.record.run?.desired) {
     case DesiredState.RUNNING:
-      return [stopMachine(m), restartMachine(m), migrate(m)];
+      return [m.record.run?.paused && unpause(m), stopMachine(m), restartMachine(m), migrate(m)];
     case DesiredState.SUSPENDED:
       return [action(rpc.machine.resumeMachine, { ...on(m, "Resume", "machine resume"), immediate: true })];
     default:
@@ -172,7 +178,10 @@ export function machineMenu(m: Live<"machine">): Actions {
   return [
     edit(m),
     action(rpc.machine.setMachine, labelEditor(m, "machine")),
-    copy(m),
+    editScheduling(m),
+    !m.record.spec?.template && copy(m),
+    ["stopped", "template"].includes(machineState(m.record)) && convertTemplate(m),
+    running && action(rpc.machine.pauseMachine, { ...on(m, "Pause", "machine pause"), immediate: true }),
     running &&
       action(rpc.machine.suspendMachine, {
         ...on(m, "Suspend", "machine suspend"),

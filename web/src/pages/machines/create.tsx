@@ -14,6 +14,7 @@ import {
 } from "@/lib/action";
 import { lines, parseEnum, parseLabels, parsePublishedPorts, parseSize } from "@/lib/parse";
 import { href, navigate, pathOf } from "@/lib/router";
+import { schedulingFields, schedulingSpec } from "@/pages/machines/scheduling";
 import { diskImages, imageImports, imagesOfFormat } from "@/pages/storage/images";
 import { freeVolumes } from "@/pages/storage/volumes";
 import { runningTasks, TaskTable } from "@/pages/tasks";
@@ -92,6 +93,7 @@ const fields = (): Record<string, Field> => ({
     flag: "anti-affinity",
     hint: "Machines in a group run on different servers.",
   },
+  ...schedulingFields(),
   labels: labelsField,
   stopped: { label: "Do not start the machine", type: "checkbox", flag: "stopped" },
   protect: protectionField,
@@ -122,6 +124,7 @@ const createMachine = () =>
         ports: parsePublishedPorts(v.ports),
         onFailure: parseEnum(FailoverPolicy, v.onFailure),
         antiAffinity: v.antiAffinity,
+        ...schedulingSpec(v),
         cloudInit:
           v.user || v.keys || v.userData
             ? { user: v.user, sshKeys: lines(v.keys), userData: new TextEncoder().encode(v.userData) }

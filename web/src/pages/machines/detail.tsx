@@ -38,6 +38,13 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
               .filter(Boolean)
               .join(", "),
             "Failover policy": enumName(FailoverPolicy, spec?.onFailure || FailoverPolicy.RESTART),
+            "Start order": spec?.startOrder ? `${spec.startOrder}, delay ${spec.startDelay?.seconds ?? 0}s` : "",
+            "Required server labels": pairs(spec?.serverLabels ?? {}).join(", "),
+            "CPU pinning": spec?.cpuset,
+            "Huge pages": spec?.hugePageBytes ? bytes(spec.hugePageBytes) : "",
+            "Host devices": spec?.devicePools
+              .map((pool, i) => `${pool} (${assignment?.devices[i]?.address ?? "not allocated"})`)
+              .join(", "),
             "State changed": <Time at={status?.since} />,
             Guest: [status?.guest?.hostname, status?.guest?.os].filter(Boolean).join(", "),
             Addresses: <Tags items={machineAddresses(machine.record)} />,

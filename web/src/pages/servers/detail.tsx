@@ -8,6 +8,7 @@ import { action, type Actions, labelEditor, on, removal } from "@/lib/action";
 import { bytes, count, enumName, pairs } from "@/lib/format";
 import { lines, parseEnum } from "@/lib/parse";
 import { leave } from "@/lib/router";
+import { HostDevices } from "@/pages/servers/devices";
 import { ObjectEvents } from "@/pages/events";
 import { powerActions } from "@/pages/machines/actions";
 import { machineColumns } from "@/pages/machines/list";
@@ -123,6 +124,7 @@ export function ServerPage({ name }: { name: string }) {
           ),
           Disks: seesCluster() && <Disks servers={[server]} />,
           Logs: can(rpc.server.readLog) && <Logs name={name} />,
+          Devices: seesCluster() && <HostDevices server={name} />,
           Events: seesCluster() && <ObjectEvents kind="server" name={name} />,
         }}
       />

@@ -1,0 +1,60 @@
+package devicepool
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/output"
+)
+
+type (
+	pool   = *argonv1.DevicePoolView
+	device = *argonv1.HostDeviceView
+)
+
+func joined(items []string) output.Cell { return output.Plain(strings.Join(items, ",")) }
+
+var columns = []output.Column[pool]{
+	{Name: "name", Value: func(v pool) output.Cell { return output.Plain(v.GetPool().GetMeta().GetName()) }},
+	{Name: "pci", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetPciIds()) }},
+	{Name: "usb", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetUsbIds()) }},
+	{Name: "devices", Value: func(v pool) output.Cell { return output.Number(v.GetTotal()) }},
+	{Name: "free", Value: func(v pool) output.Cell { return output.Number(v.GetFree()) }},
+	{Name: "projects", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetProjects()) }},
+	{Name: "description", Value: func(v pool) output.Cell { return output.Plain(v.GetPool().GetSpec().GetDescription()) }},
+}
+
+var deviceColumns = []output.Column[device]{
+	{Name: "server", Value: func(v device) output.Cell { return output.Plain(v.GetServer()) }},
+	{Name: "bus", Value: func(v device) output.Cell { return output.Plain(record.FormatEnum(v.GetDevice().GetBus())) }},
+	{Name: "address", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetAddress()) }},
+	{Name: "id", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetId()) }},
+	{Name: "description", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetDescription()) }},
+	{Name: "driver", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetDriver()) }},
+	{Name: "group", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetIommuGroup()) }},
+	{Name: "pools", Value: func(v device) output.Cell { return joined(v.GetPools()) }},
+	{Name: "state", Value: func(v device) output.Cell { return output.Plain(state(v)) }},
+}
+
+func state(d device) string {
+	if d.GetMachine() != "" {
+		return "used by machine " + d.GetMachine()
+	}
+	return cmp.Or(d.GetDevice().GetProblem(), "free")
+}
+
+// details returns the extra fields that are shown for a single pool.
+func details(p pool) []output.Column[pool] {
+	fields := []output.Column[pool]{
+		{Name: "locations", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetLocations()) }},
+	}
+	for _, d := range p.GetDevices() {
+		functions := append([]string{d.GetDevice().GetAddress()}, d.GetDevice().GetFunctions()...)
+		text := fmt.Sprintf("%s/%s: %s", d.GetServer(), strings.Join(functions, "+"), state(d))
+		fields = append(fields, output.Column[pool]{Name: "device", Value: func(pool) output.Cell { return output.Plain(text) }})
+	}
+	return fields
+}

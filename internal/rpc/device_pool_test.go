@@ -1,0 +1,58 @@
+package rpc
+
+import (
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/control/authz"
+)
+
+func TestDevicePoolGrants(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Admin, "shop")
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
+	editor.fails("not allowed in project shop", "CreateMachine", newMachine, "a", `, "cpuset": "1"`)
+	editor.fails("not allowed in project shop", "CreateMachine", newMachine, "a", `, "hugePageBytes": 2097152`)
+
+	const pool, device = `{"name": "gpu", "spec": {"pciIds": ["10de:2204"]}}`, `, "devicePools": ["gpu"]`
+	editor.fails("permission_denied", "CreateDevicePool", pool)
+	w.root.ok("CreateDevicePool", pool)
+	editor.fails("has not granted", "CreateMachine", newMachine, "a", device)
+	if res := editor.ok("ListDevicePools", `{}`); res.has("gpu") {
+		t.Errorf("the project sees a pool that it may not use: %s", res)
+	}
+	w.root.ok("SetDevicePool", `{"name": "gpu", "spec": {"projects": ["shop", "default"]}}`)
+	editor.ok("CreateMachine", newMachine, "a", device)
+	if res := editor.ok("ListDevicePools", `{}`); !res.has("gpu") || res.has("default") {
+		t.Errorf("got %s, want the pool without its grants", res)
+	}
+	w.root.ok("SetDevicePool", `{"name": "gpu", "updateMask": "projects"}`)
+	editor.ok("SetMachine", `{"name": "a", "spec": {"cpus": 2}}`)
+	editor.fails("has not granted", "SetMachine", `{"name": "a", "spec": {"devicePools": ["gpu", "gpu"]}}`)
+	w.root.fails("used by machine", "RemoveDevicePool", `{"name": "gpu"}`)
+}
+
+func TestInvalidSchedulingSettings(t *testing.T) {
+	w := newTenants(t)
+	for want, spec := range map[string]string{
+		"invalid start order":    `"startOrder": 10001`,
+		"invalid start delay":    `"startOrder": 1, "startDelay": "-1s"`,
+		"requires a start order": `"startDelay": "5s"`,
+		"invalid label":          `"serverLabels": {"": "x"}`,
+		"invalid CPU set":        `"cpuset": "0-2000000000"`,
+		"invalid huge page size": `"hugePageBytes": 4096`,
+		"not a multiple":         `"hugePageBytes": 1073741824`,
+		"not_found":              `"devicePools": ["missing"]`,
+		"checkpoints are not":    `"devicePools": ["gpu"], "checkpointInterval": "60s"`,
+	} {
+		w.root.fails(want, "CreateMachine", newMachine, "a", ", "+spec)
+	}
+	w.root.fails("only to virtual machines", "CreateApp", newApp, "a", `, "startOrder": 1`)
+	for want, spec := range map[string]string{
+		"either PCI IDs or USB IDs": ``,
+		"invalid device ID":         `"pciIds": ["gpu"]`,
+		"invalid location":          `"usbIds": ["0529:0001"], "locations": ["a/../x"]`,
+		"not_found":                 `"usbIds": ["0529:0001"], "projects": ["missing"]`,
+	} {
+		w.root.fails(want, "CreateDevicePool", `{"name": "p", "spec": {%s}}`, spec)
+	}
+}
