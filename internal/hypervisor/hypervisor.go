@@ -13,6 +13,8 @@ import (
 	"net/netip"
 	"os"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
 // Acceleration is the mechanism that executes a guest's vCPUs.
@@ -104,8 +106,9 @@ type Container struct {
 	// and threads. Zero selects the default.
 	LayerBytes int64
 	PidsLimit  uint32
-	// Capabilities lists extra Linux capabilities, such as "SYS_PTRACE".
-	Capabilities []string
+	// StopSignal asks the container to exit.
+	StopSignal string
+	Options    runopts.Options
 	// Health is the health check, or nil for none.
 	Health *Health
 	// Mounts lists the mount points of the disks, in the same order as the disks.

@@ -177,6 +177,12 @@ func TestHostAccess(t *testing.T) {
 	editor.fails(adminOnly, "CreateVolume", `{"name": "x", "image": "app", "trust": true}`)
 	editor.fails(adminOnly, "CreateApp", `{"name": "x", "spec": {"template": {"container": {"bus": true}}}}`)
 	editor.ok("CreateNetwork", `{"name": "x"}`)
+
+	const withOptions = `{"name": "x", "spec": {"template": {"container": {"imageId": "app", %s}}}}`
+	editor.fails(adminOnly, "CreateApp", withOptions, `"devices": [{"hostPath": "/dev/sda"}]`)
+	editor.fails("needs sysctl", "CreateApp", withOptions, `"sysctls": {"net.ipv4.tcp_rmem": "1 2 3"}`)
+	editor.fails("needs ulimit", "CreateApp", withOptions, `"ulimits": [{"name": "rtprio", "hard": 99}]`)
+	editor.ok("CreateApp", withOptions, `"dropCapabilities": ["ALL"], "capabilities": ["CHOWN"], "sysctls": {"net.core.somaxconn": "511"}`)
 }
 
 func TestSharedBridgedNetwork(t *testing.T) {

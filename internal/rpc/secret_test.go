@@ -133,6 +133,8 @@ func TestInvalidSecretRefs(t *testing.T) {
 	}{
 		{[]*argonv1.SecretRef{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist [CREATE secret none]`},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Path: "/a"}}, connect.CodeInvalidArgument, "mutually exclusive"},
+		{[]*argonv1.SecretRef{{Name: "key", Mode: "4755"}}, connect.CodeInvalidArgument, "invalid mode"},
+		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Uid: new(uint32)}}, connect.CodeInvalidArgument, "apply only to files"},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "A=B"}}, connect.CodeInvalidArgument, "invalid variable name"},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "MODE"}}, connect.CodeInvalidArgument, "MODE is already in use"},
 		{[]*argonv1.SecretRef{{Name: "key", Path: "etc/key"}}, connect.CodeInvalidArgument, "not an absolute file path"},
@@ -141,7 +143,7 @@ func TestInvalidSecretRefs(t *testing.T) {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
-	for value, want := range map[string]string{"": "want 1 byte to", string(make([]byte, secretops.MaxSecret+1)): "want 1 byte to"} {
+	for value, want := range map[string]string{string(make([]byte, secretops.MaxSecret+1)): "want at most"} {
 		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte(value)})
 		wantError(t, err, connect.CodeInvalidArgument, want)
 	}

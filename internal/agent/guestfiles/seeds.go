@@ -61,7 +61,7 @@ func initConfigFor(c *argonv1.Container, resolved secrets.Resolved) initconfig.C
 		o.Mounts = append(o.Mounts, initconfig.Mount{Path: m.GetPath(), ReadOnly: m.GetReadOnly(), FileSystem: m.GetFileSystem()})
 	}
 	for _, f := range resolved.Files {
-		o.Files = append(o.Files, initconfig.File{Path: f.Target, Data: f.Data})
+		o.Files = append(o.Files, initconfig.File{Path: f.Target, Data: f.Data, Mode: f.Mode, UID: f.UID, GID: f.GID})
 	}
 	return o
 }

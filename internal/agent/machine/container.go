@@ -23,7 +23,7 @@ func containerOf(m *argonv1.Machine) *hypervisor.Container {
 	is := &hypervisor.Container{
 		ImageID: c.GetImageId(), Command: c.GetCommand(), Arguments: c.GetArguments(), Environment: c.GetEnvironment(),
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), ReadOnly: c.GetReadOnly(), Terminal: c.GetTerminal(),
-		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(), Capabilities: c.GetCapabilities(),
+		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(), StopSignal: c.GetStopSignal(), Options: runOptionsOf(c),
 	}
 	if h := c.GetHealth(); h != nil {
 		is.Health = &hypervisor.Health{HTTPPath: h.GetHttpPath(), Port: uint16(h.GetPort()), Command: h.GetCommand(), Interval: h.GetInterval().AsDuration()}

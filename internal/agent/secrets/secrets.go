@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -204,7 +205,11 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 		case err != nil:
 			return f, err
 		case use.GetVariable() == "":
-			f.Files = append(f.Files, container.File{Target: use.GetPath(), Data: value, Mode: 0o400})
+			mode, err := apps.SecretMode(use)
+			if err != nil {
+				return f, fmt.Errorf("secret %s: %w", use.GetName(), err)
+			}
+			f.Files = append(f.Files, container.File{Target: use.GetPath(), Data: value, Mode: mode, UID: use.Uid, GID: use.Gid})
 		case bytes.IndexByte(value, 0) >= 0:
 			return f, fmt.Errorf("secret %s contains a NUL byte and cannot be an environment variable: mount it as a file", use.GetName())
 		default:

@@ -108,7 +108,7 @@ func TestAddedCapabilities(t *testing.T) {
 	for name, added := range map[string][]string{"default": nil, "added": {"SYS_ADMIN"}} {
 		t.Run(name, func(t *testing.T) {
 			s := shell("sleep 3600")
-			s.Capabilities = added
+			s.AddCapabilities = added
 			c := newHost(t).run(t, s)
 			for _, o := range []container.ExecOptions{
 				{Args: []string{"hostname", "other"}},

@@ -24,6 +24,9 @@ const SetupFD = 3
 type CreateRequest struct {
 	Dir   string     `json:"dir"`
 	Users runc.Users `json:"users"`
+	// OwnsNetwork is true if the container must join the user namespace that owns the shim's network
+	// namespace.
+	OwnsNetwork bool `json:"owns_network,omitempty"`
 }
 
 // SetupResponse is the setup helper's reply. The reply to a CreateRequest has up to two attached
@@ -39,6 +42,8 @@ type SetupResponse struct {
 	// ServesVolumes is true if the helper keeps serving the container's volumes or CephFS mounts until
 	// the connection is closed.
 	ServesVolumes bool `json:"stays,omitempty"`
+	// Warnings describe options that could not be applied in full. They go to the container's log.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // GrowRequest asks a running setup helper to expand a mounted volume to its new size. The volume is
@@ -85,6 +90,9 @@ func (k *shimState) create(dir string, o ShimConfig) (*setupHelper, error) {
 		}
 		return nil, err
 	}
+	for _, warning := range made.Warnings {
+		k.out.write(Shim, warning)
+	}
 	if u.servesVolumes = made.ServesVolumes; !u.servesVolumes {
 		<-u.exited
 	}
@@ -102,7 +110,7 @@ func (k *shimState) requestCreate(u *setupHelper, dir string, o ShimConfig) (mad
 	if err != nil {
 		return made, err
 	}
-	err = u.conn.Send(CreateRequest{Dir: dir, Users: k.users}, configFile, stdout, stderr)
+	err = u.conn.Send(CreateRequest{Dir: dir, Users: k.users, OwnsNetwork: k.ownsNetwork}, configFile, stdout, stderr)
 	link.CloseAll([]*os.File{stdout, stderr})
 	if err != nil {
 		return made, err

@@ -119,21 +119,21 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 		}
 	}
 	s.setDefaults()
-	s.Files = withHosts(&s)
+	s.Files = withSystemFiles(&s)
 	shimProcess := e.opts.Shim
 	pid, err := e.opts.Runner.Start(ctx, proc.Process{
-		ID: s.ID, Path: shimProcess[0], Args: slices.Concat(shimProcess[1:], []string{dir}),
+		ID: s.ID, Path: shimProcess[0], Args: slices.Concat(shimProcess[1:], []string{dir}, s.networkArgs()),
 		Dir: dir, LogPath: filepath.Join(dir, shimLog), Limits: s.cgroupLimits(), Namespaces: namespaces,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start shim: %w", err)
 	}
+	c := e.container(proc.Running{ID: s.ID, PID: pid})
 	if s.Connect != nil {
-		if err := s.Connect(pid); err != nil {
+		if err := c.connectNetwork(ctx, s.Connect); err != nil {
 			return nil, err
 		}
 	}
-	c := e.container(proc.Running{ID: s.ID, PID: pid})
 	return c, c.sendConfig(ctx, ShimConfig{s, e.opts.Setup})
 }
 

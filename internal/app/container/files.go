@@ -26,14 +26,23 @@ type placedFile struct {
 	data []byte
 }
 
-// withHosts returns the files of s, plus a default /etc/hosts if s does not provide one.
-func withHosts(s *Spec) []File {
-	const hosts = "/etc/hosts"
-	if slices.ContainsFunc(s.Files, func(f File) bool { return filepath.Clean(f.Target) == hosts }) ||
-		slices.ContainsFunc(s.Mounts, func(m Mount) bool { return filepath.Clean(m.Target) == hosts }) {
-		return s.Files
+// SystemFile returns a generated file such as /etc/hosts, which belongs to root.
+func SystemFile(target, text string) File {
+	return File{Target: target, Data: []byte(text), Mode: 0o644, UID: new(uint32), GID: new(uint32), System: true}
+}
+
+// withSystemFiles returns the files of s and a default /etc/hosts, without the system files whose
+// targets are already in use.
+func withSystemFiles(s *Spec) []File {
+	files := slices.DeleteFunc(slices.Clone(s.Files), func(f File) bool { return f.System })
+	for _, system := range append(slices.Clone(s.Files), SystemFile("/etc/hosts", localhost)) {
+		if system.System &&
+			!slices.ContainsFunc(files, func(f File) bool { return filepath.Clean(f.Target) == system.Target }) &&
+			!slices.ContainsFunc(s.Mounts, func(m Mount) bool { return filepath.Clean(m.Target) == system.Target }) {
+			files = append(files, system)
+		}
 	}
-	return append(s.Files[:len(s.Files):len(s.Files)], File{Target: hosts, Data: []byte(localhost)})
+	return files
 }
 
 // placedFiles returns the files that the setup helper has mounted, keyed by target path.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
 const (
@@ -18,10 +19,12 @@ const (
 	helperTasks, volumeTasks = 64, 32
 )
 
-// setDefaults fills in the limits that s leaves unset.
+// setDefaults fills in the limits and variables that s leaves unset.
 func (s *Spec) setDefaults() {
 	s.LayerBytes = cmp.Or(s.LayerBytes, DefaultLayerBytes)
 	s.PidsLimit = cmp.Or(s.PidsLimit, DefaultPidsLimit)
+	s.ShmBytes = cmp.Or(s.ShmBytes, runopts.DefaultShmBytes(s.Limits.MemoryBytes))
+	s.Env = append([]string{"HOSTNAME=" + s.NodeName()}, s.Env...) // the last value of a variable applies
 }
 
 // cgroupLimits returns the limits of the shim's cgroup.

@@ -35,8 +35,14 @@ type Line struct {
 	Text   string
 }
 
-// maxLineBytes is the length at which a long line is split.
-const maxLineBytes = 16 << 10
+const (
+	// maxLineBytes is the length at which a long line is split into several records of the log.
+	maxLineBytes = 16 << 10
+	// continued follows the stream's name in a record that does not end its line.
+	continued = "+"
+	// maxJoinedBytes is the length up to which ReadLog reassembles a line.
+	maxJoinedBytes = 1 << 20
+)
 
 // output writes a container's output to its log. If the disk is slow, the container blocks. If the
 // disk is full, lines are dropped, and the loss is recorded in the log as soon as possible.
@@ -79,12 +85,17 @@ func (o *output) pipe(s Stream) (*os.File, error) {
 // read logs the lines of a stream until it ends.
 func (o *output) read(r io.Reader, s Stream) {
 	in := bufio.NewReaderSize(r, maxLineBytes)
-	for {
+	for partial := false; ; {
 		text, err := in.ReadSlice('\n')
-		if len(text) > 0 {
-			o.write(s, strings.TrimRight(string(text), "\r\n"))
+		if errors.Is(err, bufio.ErrBufferFull) {
+			partial = true
+			o.write(s+continued, string(text))
+			continue
 		}
-		if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
+		if len(text) > 0 || partial {
+			o.write(s, strings.TrimSuffix(string(text), "\n"))
+		}
+		if partial = false; err != nil {
 			return
 		}
 	}
@@ -121,7 +132,37 @@ func (o *output) close() {
 // with the same ID, and can be read when none is running. Cancellation while following the log is
 // not an error.
 func (e *Engine) ReadLog(ctx context.Context, id string, q logfile.Query, send func(Line) error) error {
-	return logfile.Read(ctx, filepath.Join(e.opts.Dir(id), logDir), q, func(text string) error { return send(parseLine(text)) })
+	j := lineJoiner{send: send, pending: map[Stream]Line{}}
+	err := logfile.Read(ctx, filepath.Join(e.opts.Dir(id), logDir), q, func(text string) error { return j.add(parseLine(text)) })
+	if err != nil || q.Follow {
+		return err
+	}
+	return errors.Join(j.flush(Stdout), j.flush(Stderr))
+}
+
+// lineJoiner reassembles the lines that were split into several records.
+type lineJoiner struct {
+	send    func(Line) error
+	pending map[Stream]Line
+}
+
+func (j lineJoiner) add(l Line) error {
+	stream, partial := strings.CutSuffix(string(l.Stream), continued)
+	l.Stream = Stream(stream)
+	l.Text = j.pending[l.Stream].Text + l.Text
+	if j.pending[l.Stream] = l; partial && len(l.Text) < maxJoinedBytes {
+		return nil
+	}
+	return j.flush(l.Stream)
+}
+
+func (j lineJoiner) flush(s Stream) error {
+	l, ok := j.pending[s]
+	if !ok {
+		return nil
+	}
+	delete(j.pending, s)
+	return j.send(l)
 }
 
 // parseLine parses a line written by put. A line that was truncated by a crash is returned as plain

@@ -32,7 +32,7 @@ func TestLostLines(t *testing.T) {
 		got = append(got, string(l.Stream)+" "+l.Text)
 		return nil
 	})
-	want := []string{"shim 2 lines dropped: the log could not be written", "err c", "err " + strings.Repeat("x", maxLineBytes), "err x"}
+	want := []string{"shim 2 lines dropped: the log could not be written", "err c", "err+ " + strings.Repeat("x", maxLineBytes), "err x"}
 	if err != nil || strings.Join(got, "\n") != strings.Join(want, "\n") {
 		t.Errorf("%v, got %.200q", err, got)
 	}

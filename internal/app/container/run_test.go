@@ -69,7 +69,7 @@ echo $(grep -e Seccomp: -e NoNewPrivs /proc/self/status) $(ulimit -u)
 sleep 3600`))
 	eventually(t, "the script has finished its checks", func() bool { return strings.Contains(h.log(t, "a"), "Seccomp") })
 	lines := strings.Split(strings.ReplaceAll(h.log(t, "a"), "out ", ""), "\n")
-	want := []string{"keepers 0", "net lo", "host a", "no mount", "no settings", "no disks", "", "NoNewPrivs: 1 Seccomp: 2 2048", ""}
+	want := []string{"keepers 0", "net lo", "host a", "no mount", "no settings", "no disks", "", "NoNewPrivs: 0 Seccomp: 2 2048", ""}
 	users := strings.Fields(lines[6])
 	if lines[6] = ""; !slices.Equal(lines, want) {
 		t.Errorf("got %q, want %q", lines, want)

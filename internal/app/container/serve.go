@@ -149,7 +149,7 @@ func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process
 	}
 	who := k.user
 	if e.User != "" {
-		if who, err = runc.FindUser(runc.Root, e.User); err != nil {
+		if who, err = runc.FindUser(runc.Root, e.User, k.spec.Groups...); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -157,8 +157,8 @@ func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process
 		e.WorkDir = k.spec.WorkDir
 	}
 	e.Env = slices.Concat(k.spec.Env, e.Env)
-	p := runc.Process(e, who, k.spec.Capabilities)
-	if p.Rlimits, err = runc.Rlimits(k.spec.PidsLimit); err != nil {
+	p := runc.Process(e, who, &k.spec.Options)
+	if p.Rlimits, _, err = runc.Rlimits(k.spec.PidsLimit, &k.spec.Options); err != nil {
 		return nil, nil, err
 	}
 	if e.Terminal {

@@ -26,18 +26,18 @@ import (
 // process of its own namespaces: when it exits, the kernel kills everything in the container and
 // releases its mounts.
 
-// RunShim is the shim's main function. It runs the container whose directory is the only argument,
+// RunShim is the shim's main function. It runs the container whose directory is the first argument,
 // from creation to exit. An [Engine] starts it. log receives the shim's diagnostics, not the
 // container's output.
 func RunShim(args []string, log io.Writer) error {
 	// There is one shim per container, and it needs little memory. By default Go accumulates 4 MiB
 	// of garbage before the first collection; this setting reduces that to a tenth.
 	debug.SetGCPercent(10)
-	if len(args) != 1 {
-		return errors.New("expected one argument: the container directory")
+	if len(args) == 0 || len(args) > 1 && args[1] != ownNetworkArg {
+		return errors.New("expected the container directory as the argument")
 	}
 	runtime.GOMAXPROCS(1) // each additional P costs memory, and the shim is mostly idle
-	exit, err := runContainer(args[0], log)
+	exit, err := runContainer(args[0], args[1:], log)
 	if err != nil {
 		exit = Exit{Code: -1, Error: err.Error()}
 	}
@@ -53,6 +53,8 @@ type shimState struct {
 	user  specs.User
 	log   io.Writer
 	out   *output
+	// ownsNetwork is true if the container's user namespace owns the network namespace.
+	ownsNetwork bool
 	// console is the main process's terminal, or nil if it has none.
 	console *console
 	// files holds the Spec's files, keyed by target path.
@@ -74,7 +76,12 @@ type shimState struct {
 // errNoMemory indicates that a process was OOM-killed while creating the container.
 var errNoMemory = errors.New("out of memory while starting the container; give it more memory")
 
-func runContainer(dir string, log io.Writer) (_ Exit, err error) {
+func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err error) {
+	if len(networkArgs) > 0 {
+		if err := reexecInOwnNetwork(dir, networkArgs); err != nil {
+			return Exit{}, err
+		}
+	}
 	l, err := listen(dir)
 	if err != nil {
 		return Exit{}, err
@@ -86,12 +93,11 @@ func runContainer(dir string, log io.Writer) (_ Exit, err error) {
 	}
 	k := &shimState{spec: o.Spec, log: log, exited: make(chan struct{})}
 	if !k.spec.UsesHostIDs() {
-		taken, lock, err := runc.AllocateUsers(filepath.Join(filepath.Dir(dir), usersFile), k.spec.ID)
+		lock, err := k.reserveUsers(dir)
 		if err != nil {
 			return Exit{}, err
 		}
 		defer lock.Close()
-		k.users = taken
 	}
 	kills, err := cgroup.OpenOOMKills()
 	if err != nil {

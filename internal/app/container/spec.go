@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/host/signals"
 	"github.com/argon-cluster/argon/internal/share"
 )
@@ -34,7 +36,8 @@ type Spec struct {
 	// User is USER or USER:GROUP, as numeric IDs or names defined in the image. It defaults to
 	// root, which is unprivileged on the host.
 	User string `json:"user,omitempty"`
-	// Hostname defaults to the ID.
+	// Hostname identifies the container to file servers, and is its host name unless DNS overrides
+	// that. It defaults to the ID.
 	Hostname string `json:"hostname,omitempty"`
 	// ReadOnly makes the root file system read-only. The container can then write only to its
 	// mounts, /dev/shm and /tmp.
@@ -52,8 +55,7 @@ type Spec struct {
 	LayerBytes int64 `json:"layer_bytes,omitempty"`
 	// PidsLimit limits the container's processes and threads. Zero means DefaultPidsLimit.
 	PidsLimit uint32 `json:"pids_limit,omitempty"`
-	// Capabilities lists the Linux capabilities to add to the default set, such as "SYS_PTRACE".
-	Capabilities []string `json:"capabilities,omitempty"`
+	runopts.Options
 	// Health is the health check. If it is nil, the container is healthy as soon as it runs.
 	Health *Health `json:"health,omitempty"`
 	// Terminal gives the main process a terminal. An Exec call with empty Args attaches to that
@@ -78,6 +80,9 @@ type Spec struct {
 
 // UsesHostIDs reports whether the container's user IDs are the same as the host's.
 func (s *Spec) UsesHostIDs() bool { return s.FileServer || len(s.Shares) > 0 }
+
+// NodeName returns the host name that the container's processes see.
+func (s *Spec) NodeName() string { return cmp.Or(s.DNS.Hostname, s.Hostname, s.ID) }
 
 // ShareDir returns the path at which Spec.Shares[i] is mounted in the shim's mount namespace.
 func ShareDir(i int) string { return filepath.Join(SharesDir, strconv.Itoa(i)) }
@@ -104,13 +109,19 @@ type Mount struct {
 	FileSystem string `json:"file_system,omitempty"`
 }
 
-// File is a read-only file injected into a container. It is owned by the container's user.
+// File is a file injected into a container.
 type File struct {
 	// Target is the absolute path in the container.
 	Target string `json:"target"`
 	Data   []byte `json:"data"`
 	// Mode holds the permission bits. Zero means world-readable.
 	Mode os.FileMode `json:"mode,omitempty"`
+	// UID and GID own the file. They default to the IDs of the container's user.
+	UID *uint32 `json:"uid,omitempty"`
+	GID *uint32 `json:"gid,omitempty"`
+	// System marks a generated file such as /etc/hosts, which yields to any other file or mount at
+	// its target. Only such a file is writable, unless the root file system is read-only.
+	System bool `json:"system,omitempty"`
 }
 
 // Relay forwards a TCP port on a container's 127.0.0.1 to a unix socket on the host.
@@ -136,6 +147,11 @@ func (s *Spec) check() error {
 	if _, err := signals.Number(s.StopSignal); err != nil {
 		return err
 	}
+	for name, value := range s.Sysctls {
+		if err := runopts.CheckSysctl(name, value); err != nil {
+			return err
+		}
+	}
 	seen := map[string]bool{}
 	for _, m := range s.Mounts {
 		target := filepath.Clean(m.Target)
@@ -156,7 +172,7 @@ func (s *Spec) check() error {
 		}
 		seen[target] = true
 	}
-	for _, f := range s.Files {
+	for _, f := range withSystemFiles(s) {
 		switch target := filepath.Clean(f.Target); {
 		case !filepath.IsAbs(f.Target) || target == "/":
 			return fmt.Errorf("invalid file path %q", f.Target)

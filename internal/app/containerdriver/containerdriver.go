@@ -167,9 +167,9 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	is := container.Spec{
 		ID: s.ID, Root: image.Root, Args: argsOf(s.Container, image),
 		Env:     slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
-		WorkDir: cmp.Or(s.Container.WorkDir, image.Config.WorkingDir), User: cmp.Or(s.Container.User, image.Config.User),
-		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: image.Config.StopSignal,
-		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit, Capabilities: s.Container.Capabilities, FileServer: service.FileServer,
+		WorkDir: filepath.Join("/", cmp.Or(s.Container.WorkDir, image.Config.WorkingDir)), User: cmp.Or(s.Container.User, image.Config.User),
+		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: cmp.Or(s.Container.StopSignal, image.Config.StopSignal),
+		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit, Options: s.Container.Options, FileServer: service.FileServer,
 		Limits: cgroup.Limits{CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight, MemoryBytes: uint64(s.MemoryBytes)},
 		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
 	}
@@ -192,30 +192,15 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	return is
 }
 
-// argsOf returns the guest's command line. The command defaults to the image's entrypoint.
+// argsOf returns the guest's command line. The command defaults to the image's entrypoint, and a
+// command of one empty string removes that entrypoint.
 func argsOf(c *hypervisor.Container, image rootfs.Tree) []string {
-	if len(c.Command) > 0 {
+	if slices.Equal(c.Command, []string{""}) {
+		image.Config.Entrypoint = nil
+	} else if len(c.Command) > 0 {
 		return slices.Concat(c.Command, c.Arguments)
 	}
 	return image.Args(c.Arguments)
-}
-
-// resolverFiles returns the container's /etc/hosts, /etc/resolv.conf and /etc/hostname.
-func resolverFiles(s hypervisor.Spec) []container.File {
-	hosts, resolver := "127.0.0.1 localhost\n::1 localhost\n", ""
-	for _, n := range s.Networks {
-		for _, a := range n.Addresses {
-			hosts += fmt.Sprintf("%s %s.%s %s\n", a.Addr(), s.Name, n.Domain, s.Name)
-		}
-		if n.Resolver.IsValid() && resolver == "" {
-			resolver = fmt.Sprintf("nameserver %s\nsearch %s\n", n.Resolver, n.Domain)
-		}
-	}
-	return []container.File{
-		{Target: "/etc/hosts", Data: []byte(hosts)},
-		{Target: "/etc/resolv.conf", Data: []byte(resolver)},
-		{Target: "/etc/hostname", Data: []byte(s.Name + "\n")},
-	}
 }
 
 // Adopt implements hypervisor.Hypervisor.

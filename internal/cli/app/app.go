@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
+	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/cli/workload"
@@ -433,6 +434,9 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "capabilities", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Plain(strings.Join(v.GetApp().GetSpec().GetTemplate().GetContainer().GetCapabilities(), ","))
 	}},
+	{Name: "options", Value: func(v *argonv1.AppView) output.Cell {
+		return output.Plain(formatOptions(v.GetApp().GetSpec().GetTemplate().GetContainer()))
+	}},
 	{Name: "on failure", Value: func(v *argonv1.AppView) output.Cell {
 		if policy := v.GetApp().GetSpec().GetTemplate().GetOnFailure(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(policy))
@@ -471,7 +475,7 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "secrets", Value: func(v *argonv1.AppView) output.Cell {
 		var list []string
 		for _, use := range v.GetApp().GetSpec().GetTemplate().GetContainer().GetSecrets() {
-			list = append(list, use.GetName()+" in "+cmp.Or(use.GetVariable(), use.GetPath()))
+			list = append(list, use.GetName()+" in "+cmp.Or(use.GetVariable(), use.GetPath())+secret.FormatPermissions(use))
 		}
 		return output.Plain(strings.Join(list, ", "))
 	}},

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	strings "strings"
 	"sync"
 	"syscall"
 	"time"
@@ -34,6 +35,7 @@ import (
 func logsCommand(sess *session.Session) *cobra.Command {
 	req := &argonv1.ReadAppLogRequest{}
 	var since cliflag.Time
+	var style logStyle
 	cmd := &cobra.Command{
 		Use: "logs NAME", Short: "Show the logs of an app's instances",
 		Long: `Shows the output of an app's instances, with the instance number before each
@@ -46,20 +48,29 @@ are lost with it.`,
 	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "follow the log output")
 	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "number of recent lines to show per instance; 0 shows all, which is the default with --since")
 	cmd.Flags().Uint32Var(&req.Instance, "instance", 0, "show only the logs of instance `N`")
+	cmd.Flags().BoolVar(&style.raw, "raw", false, "print the output unchanged: without instance numbers, and with standard error as a separate stream")
+	cmd.Flags().BoolVarP(&style.timestamps, "timestamps", "t", false, "show the time of each line")
 	cmd.Flags().Var(&since, "since", "show only lines after `TIME`: a duration such as 1h, or a date with an optional time")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name, req.Since = args[0], since.At(sess.Now())
 		if req.Since != nil && !cmd.Flags().Changed("lines") {
 			req.Lines = 0 // With --since and no --lines, show every line since that time.
 		}
-		return appLog(ctx, sess, c, req, *f)
+		style.format = *f
+		return appLog(ctx, sess, c, req, style)
 	})
 	return cmd
 }
 
+// logStyle selects how log lines are printed.
+type logStyle struct {
+	format          output.Format
+	raw, timestamps bool
+}
+
 // appLog prints an app's log. When following, it resumes after the last line received from each
 // instance.
-func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ReadAppLogRequest, f output.Format) error {
+func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ReadAppLogRequest, style logStyle) error {
 	req.Bookmark, req.InstanceSince = req.GetFollow(), map[uint32]*timestamppb.Timestamp{}
 	return watch.Resumable[argonv1.ReadAppLogRequest, argonv1.ReadAppLogResponse]{
 		Open: c.Apps.ReadAppLog, Req: req, Finite: true,
@@ -67,7 +78,7 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 			if proto.Size(l) == 0 { // skip the empty bookmark response
 				return nil
 			}
-			return printAppLine(sess, f, l)
+			return printAppLine(sess, style, l)
 		},
 		Advance: func(l *argonv1.ReadAppLogResponse) bool {
 			req.Lines = 0
@@ -82,9 +93,9 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 	}.Run(ctx)
 }
 
-func printAppLine(sess *session.Session, f output.Format, l *argonv1.ReadAppLogResponse) error {
-	if f != output.Table {
-		return events.PrintStreamed(sess, f, map[string]any{
+func printAppLine(sess *session.Session, style logStyle, l *argonv1.ReadAppLogResponse) error {
+	if style.format != output.Table {
+		return events.PrintStreamed(sess, style.format, map[string]any{
 			"instance": l.GetInstance(), "time": l.GetTime().AsTime(), "line": string(l.GetLine()), "error": l.GetErrorStream(), "missing": l.GetMissing(),
 		})
 	}
@@ -92,7 +103,19 @@ func printAppLine(sess *session.Session, f output.Format, l *argonv1.ReadAppLogR
 		_, err := fmt.Fprintf(sess.Err, "%d | logs unavailable: %s\n", l.GetInstance(), l.GetMissing())
 		return err
 	}
-	_, err := fmt.Fprintf(sess.Out, "%d | %s\n", l.GetInstance(), l.GetLine())
+	to, line := sess.Out, string(l.GetLine())
+	if style.timestamps {
+		line = l.GetTime().AsTime().Format(time.RFC3339Nano) + " " + line
+	}
+	switch {
+	case !style.raw:
+		line = fmt.Sprintf("%d | %s", l.GetInstance(), strings.TrimRight(line, "\r"))
+	case l.GetErrorStream():
+		to = output.Raw(sess.Err)
+	default:
+		to = output.Raw(sess.Out)
+	}
+	_, err := fmt.Fprintln(to, line)
 	return err
 }
 
@@ -112,6 +135,16 @@ code. When run from a terminal, it allocates a terminal for the command.`,
 		ValidArgsFunction: completion.Args(sess, appNames),
 	}
 	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "run the command in instance `N` (default: any running instance)")
+	cmd.Flags().StringVarP(&start.User, "user", "u", "", "run the command as `USER[:GROUP]` (default: the app's user)")
+	cmd.Flags().StringVar(&start.WorkDir, "workdir", "", "run the command in `DIR` (default: the app's working directory)")
+	var env workload.Env
+	env.Add(cmd)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if start.Environment, err = env.Read(); err != nil {
+			return command.Usagef(cmd, "%v", err)
+		}
+		return nil
+	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		start.Name, start.Command = args[0], args[1:]
 		code, err := execInApp(ctx, sess, c, start, sess.In)

@@ -175,10 +175,11 @@ With --timeout, the command keeps waiting for a paused update.
 
 // appFlags holds the flags that define an app's spec.
 type appFlags struct {
+	options                       optionFlags
 	image                         string
 	instances                     instancesFlag
 	singleton, readOnly, terminal bool
-	ports, networks, env          []string
+	ports, networks               []string
 	volumes, shares, capabilities []string
 	memory, layer                 cliflag.WholeSize
 	cpus, pidsLimit               uint32
@@ -207,8 +208,8 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.Var(&p.instances, "instances", "number of instances, or all for one on every server (default 1)")
 	f.BoolVar(&p.singleton, "singleton", false, "run exactly one instance, named after the app; two never run at the same time")
 	f.StringArrayVarP(&p.ports, "publish", "p", nil, "forward a port on every server's address to a container port, as `HOST_PORT:APP_PORT[/udp]`, such as 8080:80 or 53:53/udp (repeatable)")
-	f.StringArrayVarP(&p.env, "env", "e", nil, "set the environment variable `NAME=VALUE` (repeatable)")
 	f.StringVar(&p.reloadSignal, "reload-signal", "", "send `SIGNAL`, such as SIGHUP, to instances when a secret file changes, instead of replacing them")
+	p.options.add(cmd)
 	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
 	f.StringArrayVar(&p.shares, "share", nil, "mount a share in every instance, as `NAME:PATH[,ro]`, such as home:/var/www (repeatable)")
 	f.StringArrayVar(&p.volumes, "volume", nil, "mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
@@ -291,7 +292,6 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	}
 	set("instances", func() { p.instances.apply(s) })
 	set("singleton", func() { s.Singleton, s.Instances = p.singleton, 1 })
-	set("env", func() { c.Environment = mergeEnv(c.GetEnvironment(), p.env) })
 	set("memory", func() { of.MemoryBytes = p.memory.Bytes })
 	set("writable-layer", func() { c.WritableLayerBytes = p.layer.Bytes })
 	set("pids-limit", func() { c.PidsLimit = p.pidsLimit })
@@ -350,7 +350,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	if given("reload-signal") {
 		c.ReloadSignal = p.reloadSignal
 	}
-	if err := cmp.Or(p.addLists(s), p.readHealth(given, c)); err != nil {
+	if err := cmp.Or(p.options.read(given, c), p.addLists(s), p.readHealth(given, c)); err != nil {
 		return command.Usagef(cmd, "%v", err)
 	}
 	return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
 // This file defines the flags of `argon app update` that remove list entries. It also contains the
@@ -24,9 +25,11 @@ import (
 // removeFlags names the entries to remove from an app's lists.
 type removeFlags struct {
 	volumes, shares, ports, networks, env, secrets, envSecrets, serverLabels, capabilities []string
+	options                                                                                optionRemovals
 }
 
 func (r *removeFlags) add(cmd *cobra.Command) {
+	r.options.add(cmd)
 	f := cmd.Flags()
 	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount a volume, given by its `NAME|PATH`, and keep its data (repeatable)")
 	f.StringArrayVar(&r.shares, "remove-share", nil, "unmount a share, given by its `NAME|PATH` (repeatable)")
@@ -44,6 +47,7 @@ func (r *removeFlags) add(cmd *cobra.Command) {
 func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 	of, c := s.GetTemplate(), s.GetTemplate().GetContainer()
 	return cmp.Or(
+		r.options.apply(c),
 		cliflag.RemoveEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.AppVolume) []string { return []string{v.GetName(), v.GetPath()} }),
 		cliflag.RemoveEntries(&of.Shares, "remove-share", r.shares, func(m *argonv1.ShareMount) []string { return []string{m.GetName(), m.GetPath()} }),
 		cliflag.RemoveEntries(&of.Ports, "unpublish", r.ports, func(p *argonv1.PublishedPort) []string {
@@ -170,7 +174,7 @@ func resizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.Res
 // capabilityNames returns Linux capabilities in the API's spelling, sorted and without duplicates.
 func capabilityNames(given []string) (names []string) {
 	for _, name := range given {
-		names = append(names, strings.TrimPrefix(strings.ToUpper(name), "CAP_"))
+		names = append(names, runopts.CapabilityName(name))
 	}
 	slices.Sort(names)
 	return slices.Compact(names)

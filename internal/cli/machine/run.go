@@ -2,7 +2,6 @@ package machine
 
 import (
 	"context"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -85,6 +84,8 @@ type runFlags struct {
 	createFlags
 	image               string
 	container           argonv1.Container
+	entrypoint          string
+	env                 workload.Env
 	secrets, envSecrets []string
 }
 
@@ -95,7 +96,8 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&r.image, "image", "", "container image to run: an image name or a local file, as `IMAGE|FILE`")
 	f.Var(&r.disk, "disk", "size of the thin-provisioned disk; a plain number means GiB")
-	f.StringArrayVarP(&r.container.Environment, "env", "e", nil, "set an environment variable, `NAME=VALUE` (repeatable)")
+	r.env.Add(cmd)
+	f.StringVar(&r.entrypoint, "entrypoint", "", workload.EntrypointUsage)
 	f.StringVar(&r.container.User, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
 	f.StringVar(&r.container.WorkDir, "workdir", "", "working directory `DIR` (default: the image's)")
 	secret.AddFlags(cmd, &r.secrets, &r.envSecrets)
@@ -118,10 +120,12 @@ func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMa
 	if r.req.GetImage() == "" {
 		return nil, command.Usagef(cmd, "specify what to run with --image IMAGE or a FILE")
 	}
-	for _, e := range r.container.GetEnvironment() {
-		if name, _, ok := strings.Cut(e, "="); !ok || name == "" {
-			return nil, command.Usagef(cmd, "invalid --env %q (want NAME=VALUE)", e)
-		}
+	if cmd.Flags().Changed("entrypoint") {
+		r.container.Command = []string{r.entrypoint}
+	}
+	var err error
+	if r.container.Environment, err = r.env.Read(); err != nil {
+		return nil, command.Usagef(cmd, "%v", err)
 	}
 	files, err := secret.ParseFiles(r.secrets)
 	if err != nil {

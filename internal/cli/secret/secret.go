@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
 // NewCommand returns the "argon secret" command.
@@ -189,14 +190,15 @@ var secretColumns = []output.Column[*argonv1.SecretView]{
 
 // AddFlags adds the flags that pass secrets to a workload.
 func AddFlags(cmd *cobra.Command, files, variables *[]string) {
-	cmd.Flags().StringArrayVar(files, "secret", nil, "expose a secret as a file, `SECRET[:PATH]` (repeatable; default path /run/secrets/SECRET)")
+	cmd.Flags().StringArrayVar(files, "secret", nil, "expose a secret as a file, `SECRET[:PATH][,OPTION...]`, with the options uid=N, gid=N and mode=OCTAL (repeatable; default: /run/secrets/SECRET with mode 0444)")
 	cmd.Flags().StringArrayVar(variables, "env-secret", nil, "expose a secret as an environment variable, `NAME=SECRET` (repeatable)")
 }
 
-// ParseFiles parses NAME[:PATH[:ro]].
+// ParseFiles parses NAME[:PATH[:ro]][,OPTION...].
 func ParseFiles(specs []string) (uses []*argonv1.SecretRef, err error) {
 	for _, spec := range specs {
-		name, path, _ := strings.Cut(spec, ":")
+		parts := strings.Split(spec, ",")
+		name, path, _ := strings.Cut(parts[0], ":")
 		path, option, hasOption := strings.Cut(path, ":")
 		if hasOption && option != "ro" {
 			return nil, fmt.Errorf("--secret %q: unknown option %q: secret files are always read-only", spec, option)
@@ -204,9 +206,46 @@ func ParseFiles(specs []string) (uses []*argonv1.SecretRef, err error) {
 		if name == "" || path != "" && !strings.HasPrefix(path, "/") {
 			return nil, fmt.Errorf("invalid --secret %q (want NAME or NAME:PATH, such as tls-key:/etc/tls/key)", spec)
 		}
-		uses = append(uses, &argonv1.SecretRef{Name: name, Path: path})
+		use := &argonv1.SecretRef{Name: name, Path: path}
+		for _, option := range parts[1:] {
+			if err := setPermission(use, option); err != nil {
+				return nil, fmt.Errorf("--secret %q: %w", spec, err)
+			}
+		}
+		uses = append(uses, use)
 	}
 	return uses, nil
+}
+
+func setPermission(use *argonv1.SecretRef, option string) (err error) {
+	var id uint32
+	switch name, value, _ := strings.Cut(option, "="); {
+	case name == "uid":
+		id, err = runopts.ParseID(value)
+		use.Uid = &id
+	case name == "gid":
+		id, err = runopts.ParseID(value)
+		use.Gid = &id
+	case name == "mode" && value != "":
+		use.Mode = value
+	default:
+		err = fmt.Errorf("unknown option %q (want uid=N, gid=N or mode=OCTAL)", option)
+	}
+	return err
+}
+
+// FormatPermissions returns the options of a secret file in the syntax of --secret, each after a comma.
+func FormatPermissions(use *argonv1.SecretRef) (text string) {
+	if use.Uid != nil {
+		text += fmt.Sprint(",uid=", use.GetUid())
+	}
+	if use.Gid != nil {
+		text += fmt.Sprint(",gid=", use.GetGid())
+	}
+	if use.GetMode() != "" {
+		text += ",mode=" + use.GetMode()
+	}
+	return text
 }
 
 // ParseVariables parses VARIABLE=SECRET.

@@ -77,7 +77,7 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 		case isMessage(f) && (have.Has(f) || emptyMeansAbsent(w.Message())):
 			one, _ := inside.(map[string]any)
 			compare(one, w.Message(), h.Message(), at.join(".", "."), differs)
-		case isMessage(f) || !same(f, w, h):
+		case isMessage(f) || !same(f, w, h), at.inList && f.HasOptionalKeyword() && want.Has(f) != have.Has(f):
 			differs(Change{at.field, at.mask, at.path, show(f, h, have.Has(f)), show(f, w, true)})
 		}
 	}

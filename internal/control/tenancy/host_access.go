@@ -1,6 +1,8 @@
 package tenancy
 
 import (
+	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/dustin/go-humanize"
@@ -8,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
@@ -40,9 +43,7 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_LOW_PORTS, "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())})
 		}
 	}
-	for _, name := range spec.GetContainer().GetCapabilities() {
-		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES, "capability " + name})
-	}
+	needs = append(needs, containerNeeds(spec.GetContainer())...)
 	m, _ := r.(*argonv1.Machine)
 	if m == nil || record.IsContainer(m) {
 		if len(spec.GetShares()) > 0 {
@@ -62,6 +63,29 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	// Placement keeps a restricted machine off Xen, unless the machine asks for Xen.
 	if boot := spec.GetDirectBoot(); boot != nil && (hardware.WantsXen(spec.GetModel()) || !m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
+	}
+	return needs
+}
+
+// containerNeeds returns the options of a container that reach more of the kernel than the defaults.
+func containerNeeds(c *argonv1.Container) (needs []Need) {
+	add := func(format string, args ...any) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES, fmt.Sprintf(format, args...)})
+	}
+	for _, name := range c.GetCapabilities() {
+		if !runopts.IsDefaultCapability(name) {
+			add("capability %s", name)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.GetSysctls())) {
+		if !runopts.IsSafeSysctl(name) {
+			add("sysctl %s=%s", name, c.GetSysctls()[name])
+		}
+	}
+	for _, l := range c.GetUlimits() {
+		if !runopts.IsSafeUlimit(l.GetName()) && l.GetHard() != 0 {
+			add("ulimit %s=%d", l.GetName(), l.GetHard())
+		}
 	}
 	return needs
 }
@@ -111,6 +135,8 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 	switch spec := SpecOf(r); {
 	case spec.GetContainer().GetBus():
 		return "a message bus"
+	case len(spec.GetContainer().GetDevices()) > 0:
+		return "an app with devices of its server"
 	case record.ServerMount(spec) != nil:
 		return "a server's mount of a share"
 	}

@@ -57,6 +57,7 @@ var (
 	workloadDependencies = []Dependency{
 		{"qemu-img", "qemu-utils"},
 		{"runc", "runc"},
+		{"catatonit", "catatonit"},
 		{"mkfs.ext4", "e2fsprogs"},
 		{"mkfs.xfs", "xfsprogs"},
 		{"ganesha.nfsd", ganeshaPackage},

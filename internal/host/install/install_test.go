@@ -75,8 +75,8 @@ func TestRunInstallsMissingPackages(t *testing.T) {
 		witness    bool
 		calls, err string
 	}{
-		{"server", "systemctl apt-get ip qemu-img", false, apt + "qemu-system-x86 runc e2fsprogs xfsprogs nfs-ganesha-vfs\nsystemctl disable --now nfs-ganesha.service rpcbind.socket rpcbind.service\n" + enable, ""},
-		{"rpcbind is in use", "systemctl apt-get ip qemu-img rpcbind", false, apt + "qemu-system-x86 runc e2fsprogs xfsprogs nfs-ganesha-vfs\nsystemctl disable --now nfs-ganesha.service\n" + enable, ""},
+		{"server", "systemctl apt-get ip qemu-img", false, apt + "qemu-system-x86 runc catatonit e2fsprogs xfsprogs nfs-ganesha-vfs\nsystemctl disable --now nfs-ganesha.service rpcbind.socket rpcbind.service\n" + enable, ""},
+		{"rpcbind is in use", "systemctl apt-get ip qemu-img rpcbind", false, apt + "qemu-system-x86 runc catatonit e2fsprogs xfsprogs nfs-ganesha-vfs\nsystemctl disable --now nfs-ganesha.service\n" + enable, ""},
 		{"witness", "systemctl apt-get", true, apt + "iproute2\n" + enable, ""},
 		{"no apt-get", "systemctl", true, "", "iproute2"},
 		{"no systemd", "apt-get", true, "", "no systemd"},

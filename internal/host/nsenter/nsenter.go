@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Do calls f in the mount or network namespace ns. Processes that f starts inherit the namespace, but
+// Do calls f in the mount, network, IPC or UTS namespace ns. Processes that f starts inherit the namespace, but
 // goroutines do not.
 func Do(ns *os.File, f func() error) error {
 	return onDisposableThread(func() error {

@@ -152,15 +152,15 @@ func initMountRoot(dir string, mountPoint os.FileInfo) error {
 // memoryFilesDir is the tmpfs directory for files that must not be written to disk.
 const memoryFilesDir = "/run/argon-files"
 
-// mountFiles bind-mounts files at the paths where the app expects them. They are kept in memory and
-// are readable only by the app's user.
+// mountFiles bind-mounts files at the paths where the app expects them. They are kept in memory.
 func mountFiles(files []initconfig.File, runAs *user.ExecUser) error {
 	if err := os.MkdirAll(memoryFilesDir, 0o700); err != nil {
 		return err
 	}
 	for i, f := range files {
 		at := filepath.Join(memoryFilesDir, strconv.Itoa(i))
-		if err := errors.Join(os.WriteFile(at, f.Data, 0o400), os.Chown(at, runAs.Uid, runAs.Gid)); err != nil {
+		uid, gid := cmp.Or(f.UID, new(uint32(runAs.Uid))), cmp.Or(f.GID, new(uint32(runAs.Gid)))
+		if err := errors.Join(os.WriteFile(at, f.Data, 0o400), os.Chown(at, int(*uid), int(*gid)), os.Chmod(at, cmp.Or(f.Mode, 0o400))); err != nil {
 			return err
 		}
 		target, err := openMountTarget(f.Path)

@@ -104,6 +104,9 @@ func (s *service) Close() error {
 func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	n := s.now()
 	reply := answer(n, q)
+	if reply == nil && hasOwnResolvers(n, w.RemoteAddr()) {
+		reply = new(dns.Msg).SetRcode(q, dns.RcodeRefused) // the client then asks its next name server
+	}
 	if reply == nil {
 		if forwarded := s.forward(workloadAt(n, w.RemoteAddr()), w.RemoteAddr().Network(), q); forwarded != nil {
 			_, _ = w.Write(forwarded) // The client retries if the reply is lost.

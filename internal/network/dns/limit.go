@@ -61,16 +61,22 @@ func (s *slots) release(workload string) {
 // workloadAt returns the name of the machine or container that has the client's address. It returns
 // "" for any address that Argon has not assigned, so that all such addresses share one limit.
 // Otherwise a guest could evade its limit by using many link-local addresses.
-func workloadAt(n layout.Network, client net.Addr) string {
+func workloadAt(n layout.Network, client net.Addr) string { return memberAt(n, client).Machine }
+
+// hasOwnResolvers reports whether a client resolves outside names with name servers of its choice.
+func hasOwnResolvers(n layout.Network, client net.Addr) bool { return memberAt(n, client).OwnResolvers }
+
+// memberAt returns the interface that has the client's address, or the zero value.
+func memberAt(n layout.Network, client net.Addr) layout.Member {
 	if c, ok := client.(interface{ AddrPort() netip.AddrPort }); ok {
 		ip := c.AddrPort().Addr().Unmap()
 		for m := range n.All() {
 			if slices.Contains(m.Addresses, ip) {
-				return m.Machine
+				return m
 			}
 		}
 	}
-	return ""
+	return layout.Member{}
 }
 
 // streamListener is a listener that closes each new connection that would exceed the TCP connection

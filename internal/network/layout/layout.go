@@ -95,6 +95,8 @@ type Member struct {
 	Rate uint64
 	// BootURL is the network boot URL of a machine on this server. It may be empty.
 	BootURL string
+	// OwnResolvers is true for a container on this server that has its own upstream name servers.
+	OwnResolvers bool
 	// Endpoint is the tunnel endpoint of the remote server that runs the machine, or zero if there
 	// is none.
 	Endpoint netip.Addr
@@ -250,6 +252,7 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 	is := Member{Machine: m.GetMeta().GetName(), App: m.GetInstanceOf().GetApp(), MAC: i.GetMac(), Addresses: addresses(i), Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}
 	on := m.GetAssignment().GetServerId()
 	if onServer(m, serverID) {
+		is.OwnResolvers = len(m.GetSpec().GetContainer().GetDnsServers()) > 0
 		is.MachineID = m.GetMeta().GetId()
 		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()
 	}

@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"os"
 	"os/exec"
@@ -20,7 +19,6 @@ import (
 	"sync/atomic"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
-	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/link"
 	"github.com/argon-cluster/argon/internal/host/fdpass"
@@ -185,28 +183,6 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 		return nil, fmt.Errorf("parse runc PID file: %w", err)
 	}
 	return os.FindProcess(pid)
-}
-
-// maxOpen is the soft limit on a process's open files.
-const maxOpen = 65536
-
-// Rlimits returns the resource limits for a container process. The argument is the maximum number
-// of processes and threads that the process's Unix user may have. No returned limit is higher than
-// the server's own limit.
-func Rlimits(processes uint32) ([]specs.POSIXRlimit, error) {
-	var list []specs.POSIXRlimit
-	for _, l := range []struct {
-		name       string
-		which      int
-		soft, hard uint64
-	}{{"RLIMIT_NPROC", unix.RLIMIT_NPROC, uint64(processes), uint64(processes)}, {"RLIMIT_NOFILE", unix.RLIMIT_NOFILE, maxOpen, math.MaxUint64}} {
-		var own unix.Rlimit
-		if err := unix.Getrlimit(l.which, &own); err != nil {
-			return nil, fmt.Errorf("get resource limit: %w", err)
-		}
-		list = append(list, specs.POSIXRlimit{Type: l.name, Soft: min(l.soft, own.Max), Hard: min(l.hard, own.Max)})
-	}
-	return list, nil
 }
 
 // call runs runc. The cgroup file system is read-only, so the processes that runc starts stay in

@@ -6,10 +6,13 @@ import (
 	"hash/fnv"
 	"io"
 	"os"
+	"slices"
 
 	"github.com/moby/sys/user"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
 // Users is a range of host user IDs that is reserved for one container. The container's root maps
@@ -20,7 +23,7 @@ type Users struct {
 
 const (
 	// RangeSize is the number of user IDs per container.
-	RangeSize = 1 << 16
+	RangeSize = runopts.MaxID + 1
 	// firstUser is the lowest host user ID given to containers. It is above the IDs that package
 	// confine uses for machines. All container ID ranges stay below the IDs that systemd leaves
 	// unassigned (see systemd's UIDS-GIDS.md).
@@ -54,8 +57,9 @@ func AllocateUsers(path, id string) (Users, *os.File, error) {
 	return Users{}, nil, errors.Join(fmt.Errorf("allocate user ID range: %w", err), f.Close())
 }
 
-// FindUser resolves a USER or USER:GROUP name in the image at root.
-func FindUser(root, name string) (specs.User, error) {
+// FindUser resolves a USER or USER:GROUP name in the image at root. As in Docker, the
+// supplementary groups include the primary group and the given groups.
+func FindUser(root, name string, groups ...string) (specs.User, error) {
 	dir, err := os.OpenRoot(root)
 	if err != nil {
 		return specs.User{}, fmt.Errorf("look up user %q: %w", name, err)
@@ -79,12 +83,26 @@ func FindUser(root, name string) (specs.User, error) {
 		return specs.User{}, fmt.Errorf("user %q: IDs must not exceed %d", name, RangeSize-1)
 	}
 	who := specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
-	for _, g := range found.Sgids {
-		if g >= 0 && g < RangeSize {
+	added, err := findGroups(dir, groups)
+	if err != nil {
+		return specs.User{}, fmt.Errorf("look up additional groups in the image: %w", err)
+	}
+	for _, g := range slices.Concat([]int{found.Gid}, found.Sgids, added) {
+		if g >= 0 && g < RangeSize && !slices.Contains(who.AdditionalGids, uint32(g)) {
 			who.AdditionalGids = append(who.AdditionalGids, uint32(g))
 		}
 	}
 	return who, nil
+}
+
+// findGroups resolves group names and numbers in an image.
+func findGroups(image *os.Root, names []string) ([]int, error) {
+	var group io.Reader
+	if f, err := openRegular(image, "etc/group"); err == nil {
+		defer f.Close()
+		group = f
+	}
+	return user.GetAdditionalGroups(names, group)
 }
 
 // openRegular opens a regular file. A process in the container may have replaced the file, for

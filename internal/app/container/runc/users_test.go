@@ -55,7 +55,7 @@ func TestFindUser(t *testing.T) {
 		"": {}, "web": {UID: 5, GID: 6, AdditionalGids: []uint32{7}}, "web:log": {UID: 5, GID: 7}, "8": {UID: 8}, "8:9": {UID: 8, GID: 9},
 	} {
 		got, err := FindUser(root, name)
-		if err != nil || got.UID != want.UID || got.GID != want.GID || !slices.Equal(got.AdditionalGids, want.AdditionalGids) {
+		if err != nil || got.UID != want.UID || got.GID != want.GID || !slices.Equal(got.AdditionalGids, append([]uint32{want.GID}, want.AdditionalGids...)) {
 			t.Errorf("%q: got %+v, %v", name, got, err)
 		}
 	}

@@ -1,6 +1,8 @@
 package setup
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"path"
 	"slices"
@@ -25,10 +27,38 @@ var (
 	readOnly = []string{"/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"}
 )
 
-// bundle returns the configuration for runc. The container's root file system must already be
+// bundle stages the mounts that the runtime options need, and returns the configuration for runc.
+// ns is the result of openUserNamespace.
+func (k *creator) bundle(mounts *mounts, files []container.Mount, ns *os.File) (*specs.Spec, error) {
+	tmpfs, err := k.placeTmpfs()
+	if err != nil {
+		return nil, err
+	}
+	if files, err = placeInShares(mounts.shares, files); err != nil {
+		return nil, err
+	}
+	b, err := baseBundle(&k.spec, runc.Root, k.users, k.user, slices.Concat(mounts.placed, mounts.shares, tmpfs, files))
+	if err != nil {
+		return nil, err
+	}
+	if k.ownsNetwork {
+		b.Linux.Namespaces[slices.IndexFunc(b.Linux.Namespaces, isUserNamespace)].Path = ns.Name()
+	}
+	if k.spec.FileServer {
+		if b.Linux.Devices, err = mounts.devices(); err != nil {
+			return nil, err
+		}
+	}
+	return b, errors.Join(k.addDevices(b), k.addInit(b), k.addRlimits(b))
+}
+
+func isUserNamespace(n specs.LinuxNamespace) bool { return n.Type == specs.UserNamespace }
+
+// baseBundle returns the part of runc's configuration that needs no changes to the host.
+// The container's root file system must already be
 // mounted at the given root path, and the source of each mount must be mounted too.
-func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
-	all, err := resolveTargets(root, systemMounts(), append(tmpMounts(s), ownMounts(mounts)...))
+func baseBundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
+	all, err := resolveTargets(root, systemMounts(s.ShmBytes), append(tmpMounts(s), ownMounts(mounts)...))
 	if err != nil {
 		return nil, err
 	}
@@ -36,8 +66,8 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 	b := &specs.Spec{
 		Version:  "1.0.2",
 		Root:     &specs.Root{Path: root, Readonly: s.ReadOnly},
-		Hostname: s.Hostname,
-		Process:  runc.Process(runc.Command{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who, s.Capabilities),
+		Hostname: s.NodeName(),
+		Process:  runc.Process(runc.Command{Args: s.Args, Env: s.Env, WorkDir: s.WorkDir, Terminal: s.Terminal}, who, &s.Options),
 		Mounts:   all,
 		Linux: &specs.Linux{
 			UIDMappings: ids, GIDMappings: ids, MaskedPaths: masked, ReadonlyPaths: readOnly,
@@ -51,9 +81,6 @@ func bundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts
 				{Type: specs.CgroupNamespace},
 			},
 		},
-	}
-	if b.Hostname == "" {
-		b.Hostname = s.ID
 	}
 	if s.UsesHostIDs() {
 		if err := protectProc(b); err != nil {
@@ -93,7 +120,8 @@ func protectProc(b *specs.Spec) error {
 // client's user, and calls open_by_handle_at(2), which works only in the host's user namespace.
 func grantFileServer(b *specs.Spec) {
 	b.Linux.UIDMappings, b.Linux.GIDMappings = nil, nil
-	b.Linux.Namespaces = slices.DeleteFunc(b.Linux.Namespaces, func(n specs.LinuxNamespace) bool { return n.Type == specs.UserNamespace })
+	b.Linux.Namespaces = slices.DeleteFunc(b.Linux.Namespaces, isUserNamespace)
+	b.Process.NoNewPrivileges = true
 	granted := []string{
 		"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_FSETID", "CAP_SETGID", "CAP_SETUID",
 		"CAP_NET_ADMIN", // for the firewall in the container's network namespace
@@ -102,15 +130,15 @@ func grantFileServer(b *specs.Spec) {
 }
 
 // systemMounts returns the mounts that every container has.
-func systemMounts() []specs.Mount {
+func systemMounts(shmBytes uint64) []specs.Mount {
 	return []specs.Mount{
 		mount("/proc", "proc", "proc", "nosuid,noexec,nodev"),
 		mount("/dev", "tmpfs", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),
 		mount("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5,max=256"), // all containers share kernel.pty.max
-		mount("/dev/shm", "tmpfs", "tmpfs", "nosuid,noexec,nodev,mode=1777,size=65536k"),
+		mount("/dev/shm", "tmpfs", "tmpfs", fmt.Sprintf("nosuid,noexec,nodev,mode=1777,size=%d", shmBytes)),
 		mount("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
 		mount("/sys", "bind", sysfsDir, "bind,nosuid,noexec,nodev,ro"),
-		mount("/sys/fs/cgroup", "cgroup", "cgroup", "nosuid,noexec,nodev,relatime,ro"),
+		mount(cgroupDir, "bind", ownCgroupsDir, "rbind"),
 	}
 }
 
@@ -126,15 +154,13 @@ func mount(at, kind, source, options string) specs.Mount {
 	return specs.Mount{Destination: at, Type: kind, Source: source, Options: strings.Split(options, ",")}
 }
 
-// ownMounts returns the container's own bind mounts, with parents before their children.
+// ownMounts returns the container's own bind mounts.
 func ownMounts(mounts []container.Mount) []specs.Mount {
-	mounts = slices.Clone(mounts)
-	slices.SortStableFunc(mounts, func(a, b container.Mount) int { return strings.Compare(path.Clean(a.Target), path.Clean(b.Target)) })
 	list := make([]specs.Mount, len(mounts))
 	for i, m := range mounts {
-		// Pass only the "bind" option. The other mount flags were set when the source was mounted,
+		// Pass only the "rbind" option. The other mount flags were set when the source was mounted,
 		// and cannot be cleared here.
-		list[i] = specs.Mount{Destination: path.Clean(m.Target), Type: "bind", Source: m.Source, Options: []string{"bind"}}
+		list[i] = specs.Mount{Destination: path.Clean(m.Target), Type: "bind", Source: m.Source, Options: []string{"rbind"}}
 	}
 	return list
 }

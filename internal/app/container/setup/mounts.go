@@ -4,9 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"strconv"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -16,27 +13,22 @@ import (
 
 // This file mounts a container's root file system, and ID-maps host files to the container's users.
 
-// newUserNamespace creates a user namespace for ID-mapped mounts. Such mounts make host files
-// appear to be owned by the container's users.
-func newUserNamespace(u runc.Users) (*os.File, error) {
-	// Creating the namespace requires a process, and any program will do. The namespace then lives
-	// for as long as the returned file is open.
-	cmd := exec.Command("cat")
-	ids := []syscall.SysProcIDMap{{HostID: int(u.First), Size: runc.RangeSize}}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids}
-	in, err := cmd.StdinPipe()
-	if err == nil {
-		err = cmd.Start()
+// openUserNamespace returns a user namespace for ID-mapped mounts, which make host files appear to
+// be owned by the container's users. A container that owns its network also joins that namespace.
+func (k *creator) openUserNamespace() (*os.File, error) {
+	if !k.ownsNetwork {
+		return k.users.NewUserNamespace()
 	}
+	network, err := os.Open("/proc/self/ns/net")
 	if err != nil {
-		return nil, fmt.Errorf("create user namespace: %w", err)
+		return nil, err
 	}
-	ns, err := os.Open("/proc/" + strconv.Itoa(cmd.Process.Pid) + "/ns/user")
-	err = errors.Join(err, in.Close(), cmd.Wait())
+	defer network.Close()
+	fd, err := unix.IoctlRetInt(int(network.Fd()), unix.NS_GET_USERNS)
 	if err != nil {
-		return nil, fmt.Errorf("create user namespace: %w", err)
+		return nil, fmt.Errorf("get the owner of the network namespace: %w", err)
 	}
-	return ns, nil
+	return os.NewFile(uintptr(fd), fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), fd)), nil
 }
 
 // errNotMapped indicates that a file system does not support ID-mapped mounts.

@@ -15,7 +15,6 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"sync/atomic"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -37,6 +36,10 @@ type creator struct {
 	spec  container.Spec
 	users runc.Users
 	user  specs.User
+	// ownsNetwork is container.CreateRequest.OwnsNetwork.
+	ownsNetwork bool
+	// warnings describe the options that could not be applied in full.
+	warnings []string
 	// serve holds the command-line arguments that start this executable as a volume's FUSE server.
 	serve []string
 	// devices allocates kernel NBD devices for volumes. It is nil if the kernel has no NBD support.
@@ -94,7 +97,7 @@ func handleCreate(shim link.Conn, log io.Writer) (*createdContainer, *mounts, er
 	if err := link.Read(files[0], &o); err != nil {
 		return nil, nil, err
 	}
-	k := &creator{spec: o.Spec, users: req.Users, serve: append(o.SetupCommand[1:len(o.SetupCommand):len(o.SetupCommand)], serveVolume), log: log}
+	k := &creator{spec: o.Spec, users: req.Users, ownsNetwork: req.OwnsNetwork, serve: append(o.SetupCommand[1:len(o.SetupCommand):len(o.SetupCommand)], serveVolume), log: log}
 	return k.create(req.Dir, files[1], files[2])
 }
 
@@ -130,7 +133,7 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 			return nil, nil, err
 		}
 	}
-	ns, err := newUserNamespace(k.users)
+	ns, err := k.openUserNamespace()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -141,14 +144,14 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 	if err := mountRoot(k.spec.Root, ns); err != nil {
 		return nil, nil, err
 	}
-	if k.user, err = runc.FindUser(runc.Root, k.spec.User); err != nil {
+	if k.user, err = runc.FindUser(runc.Root, k.spec.User, k.spec.Groups...); err != nil {
 		return nil, nil, err
 	}
 	mounts, err := k.placeMounts(ns)
 	if err != nil {
 		return nil, nil, err
 	}
-	m, err := k.runcCreate(mounts, stdout, stderr)
+	m, err := k.runcCreate(mounts, ns, stdout, stderr)
 	if err == nil {
 		// From here on this process only serves volumes. It joins the I/O cgroup because it
 		// reconnects the NBD devices, and kernel writeback depends on those connections.
@@ -162,31 +165,52 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 }
 
 // runcCreate makes runc create the container.
-func (k *creator) runcCreate(mounts *mounts, stdout, stderr *os.File) (*createdContainer, error) {
+func (k *creator) runcCreate(mounts *mounts, ns, stdout, stderr *os.File) (*createdContainer, error) {
 	files, dir, err := k.placeFiles()
 	if err != nil {
 		return nil, err
 	}
 	m := &createdContainer{filesDir: dir}
-	b, err := bundle(&k.spec, runc.Root, k.users, k.user, slices.Concat(mounts.placed, mounts.shares, files))
-	if err == nil && k.spec.FileServer {
-		b.Linux.Devices, err = mounts.devices()
+	b, err := k.bundle(mounts, files, ns)
+	if err == nil {
+		m.main, m.terminal, err = k.createProcess(b, stdout, stderr)
 	}
 	if err == nil {
-		b.Process.Rlimits, err = runc.Rlimits(k.spec.PidsLimit)
-	}
-	if err == nil {
-		err = k.users.Chown(k.user, stdout, stderr)
-	}
-	if err == nil {
-		m.main, m.terminal, err = new(runc.Runner).Create(b, [3]*os.File{nil, stdout, stderr})
+		err = k.configure(m.main)
 	}
 	if err != nil {
 		_ = dir.Close()
 		return nil, err
 	}
-	m.response = container.SetupResponse{PID: m.main.Pid, User: k.user}
+	m.response = container.SetupResponse{PID: m.main.Pid, User: k.user, Warnings: k.warnings}
 	return m, nil
+}
+
+// createProcess creates the main process, and its terminal if it has one.
+func (k *creator) createProcess(b *specs.Spec, stdout, stderr *os.File) (_ *os.Process, terminal *os.File, err error) {
+	var stdin *os.File
+	pipes := []*os.File{stdout, stderr}
+	if k.spec.StdinOpen {
+		if stdin, err = endlessPipe(); err != nil {
+			return nil, nil, fmt.Errorf("create stdin pipe: %w", err)
+		}
+		defer stdin.Close()
+		pipes = append(pipes, stdin)
+	}
+	if err := k.users.Chown(k.user, pipes...); err != nil {
+		return nil, nil, err
+	}
+	return new(runc.Runner).Create(b, [3]*os.File{stdin, stdout, stderr})
+}
+
+// endlessPipe returns a pipe that never reaches EOF, because its one descriptor is also a writer.
+func endlessPipe() (*os.File, error) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer link.CloseAll([]*os.File{r, w})
+	return os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", r.Fd()), os.O_RDWR, 0)
 }
 
 // serveVolumes keeps a container's volumes mounted until the shim signals that the container has

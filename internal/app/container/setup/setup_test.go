@@ -53,6 +53,7 @@ func TestMountTargets(t *testing.T) {
 	}{
 		"parents first":           {targets: []string{"/a/b", "/a/"}, want: []string{"/a", "/a/b"}},
 		"absolute symlink":        {image: []string{"var/run -> /run"}, targets: []string{"/var/run/app"}, want: []string{"/run/app"}},
+		"parent behind a symlink": {image: []string{"var/run -> /run"}, targets: []string{"/run/key", "/var/run"}, want: []string{"/run", "/run/key"}},
 		"dangling symlink":        {image: []string{"etc/resolv.conf -> ../run/r.conf"}, targets: []string{"/etc/resolv.conf"}, want: []string{"/run/r.conf"}},
 		"symlink above the root":  {image: []string{"data -> ../../../../etc"}, targets: []string{"/data"}, want: []string{"/etc"}},
 		"symlink in a volume":     {volume: []string{"key -> /k"}, targets: []string{"/data", "/data/key"}, want: []string{"/data", "/k"}},
@@ -74,7 +75,7 @@ func TestMountTargets(t *testing.T) {
 			for _, target := range c.targets {
 				mounts = append(mounts, container.Mount{Source: tree(t, c.volume...), Target: target})
 			}
-			b, err := bundle(&container.Spec{ID: "a", ReadOnly: c.readOnly}, tree(t, c.image...), testUsers, specs.User{}, mounts)
+			b, err := baseBundle(&container.Spec{ID: "a", ReadOnly: c.readOnly}, tree(t, c.image...), testUsers, specs.User{}, mounts)
 			if c.wantErr != "" {
 				if err == nil || !strings.Contains(err.Error(), c.wantErr) {
 					t.Errorf("got %v, want an error with %q", err, c.wantErr)
@@ -85,7 +86,7 @@ func TestMountTargets(t *testing.T) {
 				t.Fatal(err)
 			}
 			var got []string
-			for _, m := range b.Mounts[len(systemMounts()):] {
+			for _, m := range b.Mounts[len(systemMounts(0)):] {
 				got = append(got, m.Destination)
 			}
 			if !slices.Equal(got, c.want) {
@@ -96,7 +97,7 @@ func TestMountTargets(t *testing.T) {
 }
 
 func TestBundleIsolates(t *testing.T) {
-	b, err := bundle(&container.Spec{ID: "a", ReadOnly: true}, t.TempDir(), testUsers, specs.User{}, nil)
+	b, err := baseBundle(&container.Spec{ID: "a", ReadOnly: true}, t.TempDir(), testUsers, specs.User{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +106,6 @@ func TestBundleIsolates(t *testing.T) {
 		"user namespace":    slices.Contains(b.Linux.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace}),
 		"unprivileged IDs":  slices.Equal(b.Linux.UIDMappings, ids) && slices.Equal(b.Linux.GIDMappings, ids),
 		"seccomp filter":    b.Linux.Seccomp != nil && b.Linux.Seccomp.DefaultAction == specs.ActErrno,
-		"no new privileges": b.Process.NoNewPrivileges,
 		"no CAP_SYS_ADMIN":  !slices.Contains(b.Process.Capabilities.Bounding, "CAP_SYS_ADMIN"),
 		"read-only root":    b.Root.Readonly,
 		"read-only sysctls": slices.Contains(b.Linux.ReadonlyPaths, "/proc/sys"),
@@ -116,7 +116,9 @@ func TestBundleIsolates(t *testing.T) {
 	}
 }
 
-func TestBindMapsOwnersAndRestricts(t *testing.T) {
+// privateMounts moves the test to its own mount namespace.
+func privateMounts(t *testing.T) {
+	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("mounting requires root")
 	}
@@ -124,7 +126,11 @@ func TestBindMapsOwnersAndRestricts(t *testing.T) {
 	if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
 		t.Fatal(err)
 	}
-	ns, err := newUserNamespace(testUsers)
+}
+
+func TestBindMapsOwnersAndRestricts(t *testing.T) {
+	privateMounts(t)
+	ns, err := testUsers.NewUserNamespace()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,5 +151,22 @@ func TestBindMapsOwnersAndRestricts(t *testing.T) {
 	const want = unix.ST_RDONLY | unix.ST_NOSUID | unix.ST_NODEV
 	if fs.Flags&want != want {
 		t.Errorf("got mount flags %#x, want at least %#x", fs.Flags, want)
+	}
+}
+
+func TestFilesStayInsideShare(t *testing.T) {
+	privateMounts(t)
+	outside := t.TempDir()
+	shares := []container.Mount{{Source: tree(t, "link -> "+outside), Target: "/data"}}
+	file := filepath.Join(tree(t, "file"), "file")
+	if _, err := placeInShares(shares, []container.Mount{{Source: file, Target: "/data/link/key"}}); err == nil {
+		t.Error("the mount followed a symlink out of the share")
+	}
+	rest, err := placeInShares(shares, []container.Mount{{Source: file, Target: "/data/conf/key"}, {Source: file, Target: "/database"}})
+	if err != nil || len(rest) != 1 {
+		t.Errorf("got %v, %v, want only /database", rest, err)
+	}
+	if err := unix.Unmount(filepath.Join(shares[0].Source, "conf/key"), 0); err != nil {
+		t.Errorf("the file is not mounted in the share: %v", err)
 	}
 }

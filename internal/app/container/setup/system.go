@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/runc"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
 // This file sets up the shim's private namespaces, in which the container is created. They are
@@ -16,13 +18,16 @@ import (
 
 // These directories are under runc.Dir.
 const (
-	sysfsDir  = runc.Dir + "/sys"
-	mountsDir = runc.Dir + "/mounts"
-	filesDir  = runc.Dir + "/files"
-	imageDir  = runc.Dir + "/image"
-	layerDir  = runc.Dir + "/layer"
-	upperDir  = layerDir + "/upper"
-	workDir   = layerDir + "/work"
+	sysfsDir      = runc.Dir + "/sys"
+	mountsDir     = runc.Dir + "/mounts"
+	filesDir      = runc.Dir + "/files"
+	ownCgroupsDir = runc.Dir + "/cgroups"
+	devicesDir    = runc.Dir + "/devices"
+	tmpfsDir      = runc.Dir + "/tmpfs"
+	imageDir      = runc.Dir + "/image"
+	layerDir      = runc.Dir + "/layer"
+	upperDir      = layerDir + "/upper"
+	workDir       = layerDir + "/work"
 )
 
 // cgroupDir is the standard cgroup mount point.
@@ -46,13 +51,18 @@ func setupNamespaces() error {
 		return fmt.Errorf("find cgroup mount: %w", err)
 	}
 	defer unix.Close(groups)
+	if err := mountNew("tmpfs", runc.Dir, noSuidDev); err != nil {
+		return err
+	}
+	if err := placeOwnCgroups(); err != nil {
+		return fmt.Errorf("mount the container's cgroups: %w", err)
+	}
 	for _, m := range []struct {
 		kind, at string
 		flags    uintptr
 	}{
 		{"proc", "/proc", noSuidDevExec},
 		{"sysfs", "/sys", noSuidDevExec},
-		{"tmpfs", runc.Dir, noSuidDev},
 		{"tmpfs", runc.Root, noSuidDev},
 		{"sysfs", sysfsDir, noSuidDevExec},
 		{"tmpfs", mountsDir, noSuidDev},
@@ -65,7 +75,7 @@ func setupNamespaces() error {
 	if err := moveMount(groups, cgroupDir, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
 		return fmt.Errorf("mount cgroups: %w", err)
 	}
-	return setupNetwork()
+	return setupLoopback()
 }
 
 // mountNew mounts a new kernel file system that all users may traverse.
@@ -105,22 +115,37 @@ func cloneCgroupMount() (tree int, err error) {
 	return -1, fmt.Errorf("cgroup v2 is not mounted; mount cgroup2 at %s/unified", cgroupDir)
 }
 
-// setupNetwork configures the shim's network namespace as programs expect: loopback is up, and any
-// user may ping and listen on any port.
-func setupNetwork() error {
+// placeOwnCgroups stages the container's /sys/fs/cgroup, where language runtimes look up their
+// memory and CPU limits. The host's /sys must still be visible.
+func placeOwnCgroups() error {
+	const flags = unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOEXEC
+	dirs, err := cgroup.OwnView()
+	if err != nil {
+		return err
+	}
+	for name, source := range dirs {
+		at := filepath.Join(ownCgroupsDir, name)
+		if err := os.MkdirAll(at, 0o755); err != nil {
+			return err
+		}
+		if err := bind(source, at, flags, nil); err != nil {
+			return err
+		}
+	}
+	if err := unix.Mount(ownCgroupsDir, ownCgroupsDir, "", unix.MS_BIND|unix.MS_REC, ""); err != nil {
+		return err
+	}
+	return unix.MountSetattr(unix.AT_FDCWD, ownCgroupsDir, 0, &unix.MountAttr{Attr_set: flags})
+}
+
+// setupLoopback brings up the loopback interface.
+func setupLoopback() error {
 	lo, err := netlink.LinkByName("lo")
 	if err == nil {
 		err = netlink.LinkSetUp(lo)
 	}
 	if err != nil {
 		return fmt.Errorf("bring up loopback: %w", err)
-	}
-	for name, value := range map[string]string{
-		"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647",
-	} {
-		if err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0); err != nil {
-			return fmt.Errorf("set network sysctl: %w", err)
-		}
 	}
 	return nil
 }

@@ -45,6 +45,7 @@ func resolveTargets(root string, system, own []specs.Mount) ([]specs.Mount, erro
 			return nil, err
 		}
 	}
+	own = t.parentsFirst(own)
 	t.mounted = slices.Clone(system)
 	for _, m := range own {
 		target, err := t.resolve(m.Destination)
@@ -58,6 +59,22 @@ func resolveTargets(root string, system, own []specs.Mount) ([]specs.Mount, erro
 		t.mounted = append(t.mounted, m)
 	}
 	return t.mounted, nil
+}
+
+// parentsFirst orders mounts so that none hides another. It follows the image's symlinks, because a
+// mount at /var/run must precede a mount under /run.
+func (t *mountTable) parentsFirst(mounts []specs.Mount) []specs.Mount {
+	mounts = slices.Clone(mounts)
+	slices.SortStableFunc(mounts, func(a, b specs.Mount) int { return strings.Compare(a.Destination, b.Destination) })
+	keys := map[string]string{}
+	for _, m := range mounts {
+		// The outermost mount hides the image's symlinks below its target.
+		outer := mounts[slices.IndexFunc(mounts, func(o specs.Mount) bool { return isUnder(m.Destination, o.Destination) })]
+		resolved, _ := t.resolve(outer.Destination) // resolveTargets reports the error
+		keys[m.Destination] = resolved + strings.TrimPrefix(m.Destination, outer.Destination)
+	}
+	slices.SortStableFunc(mounts, func(a, b specs.Mount) int { return strings.Compare(keys[a.Destination], keys[b.Destination]) })
+	return mounts
 }
 
 func (t *mountTable) checkSystemDir(dir string) error {

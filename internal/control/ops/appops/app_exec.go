@@ -6,10 +6,13 @@ import (
 	"io"
 	"sync"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
 
@@ -26,12 +29,18 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 	if start.GetName() == "" {
 		return ops.Invalidf("the first message of the stream must name an app")
 	}
+	if err := checkExecOptions(start); err != nil {
+		return err
+	}
 	m, err := runningInstance(ctx, s.Parts, start.GetName(), start.GetInstance())
 	if err != nil {
 		return err
 	}
 	if tenancy.IsBuiltIn(m.GetSpec()) && !ops.IsClusterAdmin(ctx, s.Parts.CachedState(ctx)) {
 		return ops.Errorf(ops.ReasonNotAllowed, "%s is part of Argon and has access to its server: only a cluster admin may run commands in it", start.GetName())
+	}
+	if len(m.GetSpec().GetContainer().GetDevices()) > 0 && !ops.IsClusterAdmin(ctx, s.Parts.CachedState(ctx)) {
+		return ops.Errorf(ops.ReasonNotAllowed, "app %s has devices of its server: only a cluster admin may run commands in it", start.GetName())
 	}
 	if at := m.GetAssignment().GetServerId(); at != s.Parts.ServerID {
 		if ops.IsForwarded(ctx) {
@@ -45,6 +54,19 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 		return ops.ProxyStream(ctx, stream, first, there.ExecInApp)
 	}
 	return execHere(ctx, s.Parts, m, stream, start)
+}
+
+// checkExecOptions validates the user, environment and working directory of a command.
+func checkExecOptions(start *argonv1.ExecInAppRequest_Start) error {
+	is := ops.Resource{Kind: "app", Name: start.GetName()}
+	c := &argonv1.Container{User: start.GetUser(), WorkDir: start.GetWorkDir(), Environment: start.GetEnvironment()}
+	if len(start.GetCommand()) == 0 && proto.Size(c) > 0 {
+		return ops.Invalidf("%s: a user, environment or working directory needs a command", is)
+	}
+	if err := checkUser(c.GetUser()); err != nil {
+		return ops.Invalidf("%s: %w", is, err)
+	}
+	return machineops.CheckEnvironment(is, c)
 }
 
 // runningInstance returns the app's running instance with the given number. For number 0 it returns
@@ -72,7 +94,10 @@ func execHere(ctx context.Context, p *ops.Parts, m *argonv1.Machine, stream exec
 	defer cancel()
 	input, typed := io.Pipe()
 	out := &printer{stream: stream}
-	o := container.ExecOptions{Args: start.GetCommand(), Stdin: input, Stdout: out.to(false), Stderr: out.to(true)}
+	o := container.ExecOptions{
+		Args: start.GetCommand(), User: start.GetUser(), WorkDir: start.GetWorkDir(), Env: start.GetEnvironment(),
+		Stdin: input, Stdout: out.to(false), Stderr: out.to(true),
+	}
 	sizes := make(chan container.Size, 1)
 	if start.GetTerminal() || len(start.GetCommand()) == 0 {
 		o.Terminal = sizes

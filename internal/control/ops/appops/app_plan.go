@@ -182,7 +182,7 @@ func resolveAppNetworks(st *catalog.State, g *argonv1.App) error {
 			return ops.Invalidf("%s: cannot publish ports: its instances have their own addresses in bridged network %s", is, in.GetMeta().GetName())
 		}
 	}
-	return networkops.CheckTemplateNICs(st, g)
+	return cmp.Or(checkHostGateway(st, g), networkops.CheckTemplateNICs(st, g))
 }
 
 func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
@@ -212,7 +212,7 @@ func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
 
 func CheckAppContainer(_ *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
-	if err := cmp.Or(machineops.CheckEnvironment(is, c), checkContainerLimits(is, c), checkCapabilities(is, g.GetSpec().GetTemplate())); err != nil {
+	if err := cmp.Or(machineops.CheckEnvironment(is, c), checkContainerLimits(is, c), checkRunOptions(is, g.GetSpec())); err != nil {
 		return err
 	}
 	if h := c.GetHealth(); h != nil {

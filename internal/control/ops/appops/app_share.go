@@ -1,6 +1,8 @@
 package appops
 
 import (
+	"path"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -46,6 +48,9 @@ func checkAppShares(st *catalog.State, g *argonv1.App) error {
 	}
 	for _, use := range s.GetContainer().GetSecrets() {
 		taken = append(taken, use.GetPath())
+	}
+	for _, t := range s.GetContainer().GetTmpfs() {
+		taken = append(taken, path.Clean(t.GetPath()))
 	}
 	return machineops.CheckShares(st, resourceOf(g), s, taken)
 }

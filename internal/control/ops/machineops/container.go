@@ -2,6 +2,8 @@ package machineops
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"path"
 	"regexp"
 	"slices"
@@ -16,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -65,7 +68,7 @@ func CheckEnvironment(is ops.Resource, c *argonv1.Container) error {
 }
 
 // maxSecretUses limits the number of secret references in a container.
-const maxSecretUses = 100
+const maxSecretUses = 256
 
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 
@@ -109,9 +112,23 @@ func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volu
 		case seen[where]:
 			return ops.Invalidf("%s: %s is already in use and cannot also hold secret %s", is, where, use.GetName())
 		}
+		if err := checkSecretPermissions(use); err != nil {
+			return ops.Invalidf("%s: secret %s: %w", is, use.GetName(), err)
+		}
 		seen[where] = true
 	}
 	return nil
+}
+
+func checkSecretPermissions(use *argonv1.SecretRef) error {
+	switch {
+	case use.GetVariable() != "" && (use.Uid != nil || use.Gid != nil || use.GetMode() != ""):
+		return errors.New("uid, gid and mode apply only to files")
+	case max(use.GetUid(), use.GetGid()) > runopts.MaxID:
+		return fmt.Errorf("uid and gid must not exceed %d", runopts.MaxID)
+	}
+	_, err := apps.SecretMode(use)
+	return err
 }
 
 // GuardSecrets makes the transaction conflict if a secret that the spec uses is removed or updated

@@ -65,11 +65,15 @@ func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, tak
 }
 
 // checkNotNested refuses a container's mount inside a share. Another client of the share could
-// replace the mount point with a symlink.
+// replace the mount point with a symlink. Secret files are exempt, because the setup helper mounts
+// them through a file descriptor.
 func checkNotNested(is ops.Resource, s *argonv1.MachineSpec, paths []string) error {
 	if is.Kind == "machine" {
 		return nil
 	}
+	paths = slices.DeleteFunc(slices.Clone(paths), func(p string) bool {
+		return slices.ContainsFunc(s.GetContainer().GetSecrets(), func(use *argonv1.SecretRef) bool { return use.GetPath() == p })
+	})
 	for _, use := range s.GetShares() {
 		if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasPrefix(p, use.GetPath()+"/") }); i >= 0 {
 			return ops.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: mount it elsewhere, and put a symlink in the share", is, paths[i], use.GetName())

@@ -37,8 +37,8 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 	if err := ops.CheckName("secret", name); err != nil {
 		return nil, err
 	}
-	if len(value) == 0 || len(value) > MaxSecret {
-		return nil, ops.Invalidf("%s: invalid size of %d bytes (want 1 byte to %s)", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
+	if len(value) > MaxSecret {
+		return nil, ops.Invalidf("%s: invalid size of %d bytes (want at most %s)", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
 	}
 	same := false
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {

@@ -156,6 +156,9 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 			list[i] = expandInstance(list[i], number)
 		}
 	}
+	if c := m.Spec.Container; c != nil {
+		c.Hostname = expandInstance(c.GetHostname(), number)
+	}
 	m.Meta.Labels = g.GetMeta().GetLabels()
 	m.InstanceOf.Revision, m.InstanceOf.Concurrent = g.GetRevision(), !g.GetSpec().GetSingleton()
 	for _, n := range m.GetSpec().GetNetworks() {

@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 )
@@ -40,10 +41,15 @@ type Mount struct {
 	FileSystem string `json:"file_system,omitempty"`
 }
 
-// File is a file that only the app's user can read.
+// File is a file that is kept in memory, such as a secret.
 type File struct {
 	Path string `json:"path"`
 	Data []byte `json:"data"`
+	// Mode holds the permission bits. Zero means that only the owner can read the file.
+	Mode fs.FileMode `json:"mode,omitempty"`
+	// UID and GID own the file. They default to the IDs of the app's user.
+	UID *uint32 `json:"uid,omitempty"`
+	GID *uint32 `json:"gid,omitempty"`
 }
 
 // These constants name directories in the initramfs. The Drivers directory holds kernel modules in
@@ -62,6 +68,9 @@ const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbi
 // With returns the image's configuration with the user's overrides applied. The user's arguments
 // replace the image's arguments, and the user's command replaces both command and arguments.
 func (o Config) With(user Config) Config {
+	if slices.Equal(user.Command, []string{""}) { // removes only the image's entrypoint
+		o.Command, user.Command = nil, nil
+	}
 	switch {
 	case len(user.Command) > 0:
 		o.Command, o.Arguments = user.Command, user.Arguments

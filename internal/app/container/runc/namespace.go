@@ -1,0 +1,41 @@
+package runc
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// NewUserNamespace creates a user namespace that maps the container's user IDs to u.
+func (u Users) NewUserNamespace() (*os.File, error) { return u.newNamespace("user", 0) }
+
+// NewNetworkNamespace creates a network namespace that is owned by a new user namespace for u.
+func (u Users) NewNetworkNamespace() (*os.File, error) {
+	return u.newNamespace("net", unix.CLONE_NEWNET)
+}
+
+// newNamespace starts a process in new namespaces and opens one of them, which then lives for as
+// long as the file is open. /proc must belong to the caller's PID namespace.
+func (u Users) newNamespace(kind string, flags uintptr) (*os.File, error) {
+	cmd := exec.Command("cat") // any program that waits for its input will do
+	ids := []syscall.SysProcIDMap{{HostID: int(u.First), Size: RangeSize}}
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: unix.CLONE_NEWUSER | flags, UidMappings: ids, GidMappings: ids, GidMappingsEnableSetgroups: true,
+	}
+	in, err := cmd.StdinPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("create %s namespace: %w", kind, err)
+	}
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/%s", cmd.Process.Pid, kind))
+	if err = errors.Join(err, in.Close(), cmd.Wait()); err != nil {
+		return nil, fmt.Errorf("create %s namespace: %w", kind, err)
+	}
+	return ns, nil
+}

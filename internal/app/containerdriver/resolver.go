@@ -1,0 +1,79 @@
+package containerdriver
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/runopts"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// standardHosts is the start of /etc/hosts in a Docker container.
+const standardHosts = `127.0.0.1	localhost
+::1	localhost ip6-localhost ip6-loopback
+fe00::	ip6-localnet
+ff00::	ip6-mcastprefix
+ff02::1	ip6-allnodes
+ff02::2	ip6-allrouters
+`
+
+// resolverFiles returns the container's /etc/hosts, /etc/resolv.conf and /etc/hostname.
+func resolverFiles(s hypervisor.Spec) []container.File {
+	dns := s.Container.Options.DNS
+	dns.Hostname = cmp.Or(dns.Hostname, s.Name)
+	// The first network that has a resolver supplies it. The resolver is also that network's gateway.
+	var primary hypervisor.Network
+	if i := slices.IndexFunc(s.Networks, func(n hypervisor.Network) bool { return n.Resolver.IsValid() }); i >= 0 {
+		primary = s.Networks[i]
+	}
+	return []container.File{
+		container.SystemFile("/etc/hosts", hostsFile(dns, s.Networks, primary.Resolver)),
+		container.SystemFile("/etc/resolv.conf", resolvConf(dns, primary)),
+		container.SystemFile("/etc/hostname", dns.Hostname+"\n"),
+	}
+}
+
+func hostsFile(dns runopts.DNS, networks []hypervisor.Network, gateway netip.Addr) string {
+	text := []byte(standardHosts)
+	for _, h := range dns.Hosts {
+		if h.Address == runopts.HostGateway {
+			h.Address = gateway.String()
+		}
+		text = fmt.Appendf(text, "%s\t%s\n", h.Address, h.Name)
+	}
+	short, _, qualified := strings.Cut(dns.Hostname, ".")
+	for _, n := range networks {
+		full := dns.Hostname
+		if dns.Domain != "" || !qualified {
+			full += "." + cmp.Or(dns.Domain, n.Domain)
+		}
+		for _, a := range n.Addresses {
+			text = fmt.Appendf(text, "%s\t%s %s\n", a.Addr(), full, short)
+		}
+	}
+	return string(text)
+}
+
+// resolvConf lists the network's resolver first. If the container has its own name servers, that
+// resolver refuses names outside the network, and the client then asks the next server.
+func resolvConf(dns runopts.DNS, n hypervisor.Network) string {
+	if n.Resolver.IsValid() {
+		dns.Servers = append([]string{n.Resolver.String()}, dns.Servers...)
+		dns.Search = append([]string{n.Domain}, dns.Search...)
+	}
+	var text strings.Builder
+	for _, server := range dns.Servers {
+		fmt.Fprintln(&text, "nameserver", server)
+	}
+	if len(dns.Search) > 0 {
+		fmt.Fprintln(&text, "search", strings.Join(dns.Search, " "))
+	}
+	if len(dns.Options) > 0 {
+		fmt.Fprintln(&text, "options", strings.Join(dns.Options, " "))
+	}
+	return text.String()
+}
