@@ -33,6 +33,8 @@ var quickTier = []string{
 var longTier = []string{
 	// Installers and whole operating systems.
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
+	// These tests start many containers, the first also under Podman.
+	"TestPodmanParity", "TestRunOptions",
 	// Ceph's daemons need the whole host.
 	"TestCephVolumes", "TestStore", "TestCephServerLoss",
 	// Shares with Debian guests as clients.

@@ -42,7 +42,7 @@ func TestOptionDefaults(t *testing.T) {
 		"cd /sys/fs/cgroup; cat cpu.max || cat cpu/cpu.cfs_quota_us cpu/cpu.cfs_period_us": "150000 100000",
 		"grep ' /sys/fs/cgroup.* rw' /proc/mounts":                                         "failed",
 		"grep ' /dev/shm ' /proc/mounts | grep -o 'size=[0-9]*k'":                          "size=262144k",
-		"stat -c %u /dev/mqueue":                                                           "0",
+		"touch /dev/mqueue/queue":                                                          "",
 		"echo '::2 db' >> /etc/hosts":                                                      "",
 		"ls /proc/self/fd":                                                                 "0 1 2 3",
 	})

@@ -15,6 +15,7 @@ import {
 import { exactSize } from "@/lib/format";
 import { lines, match, parsePublishedPorts, parseSize, removedKeys } from "@/lib/parse";
 import { href, leave, navigate, pathOf } from "@/lib/router";
+import { parseRuntimeOptions, runtimeFields } from "@/pages/apps/options";
 import { imagesOfFormat } from "@/pages/storage/images";
 
 const imageField: Field = {
@@ -104,6 +105,7 @@ export const runApp = (job: boolean) =>
       env: environmentField,
       volumes: { label: "Volumes", type: "list", flag: "volume", hint: "NAME:PATH[,size=SIZE]" },
       secrets: { label: "Secret variables", type: "list", flag: "env-secret", hint: "NAME=SECRET" },
+      ...runtimeFields,
     },
     command: (v) => [
       "app",
@@ -124,6 +126,7 @@ export const runApp = (job: boolean) =>
           ports: parsePublishedPorts(v.ports),
           networks: v.network ? [{ networkId: v.network }] : [],
           container: {
+            ...parseRuntimeOptions(v),
             arguments: lines(v.args),
             environment: lines(v.env),
             secrets: lines(v.secrets).map(parseSecret),

@@ -22,6 +22,7 @@ import { Log, type LogSource } from "@/ui/log";
 import { Table } from "@/ui/table";
 
 const AppShell = lazy(async () => (await import("@/remote/terminal")).AppShell);
+import { runtimeFacts } from "./options";
 
 interface Props {
   app: Live<"app">;
@@ -48,6 +49,7 @@ function Instances({ app }: Props) {
                   Healthy: `${app.view.healthy} of ${app.view.desired}`,
                   "Published ports": <Tags items={portNames(spec?.template?.ports)} />,
                 }),
+            ...runtimeFacts(spec?.template?.container),
           }}
         />
       </Card>
