@@ -11,6 +11,7 @@ import { bytes, count } from "@/lib/format";
 import { param, pathOf } from "@/lib/router";
 import { appActions, appMenu, rollBackApp } from "@/pages/apps/actions";
 import { appState } from "@/pages/apps/list";
+import { runtimeFacts } from "@/pages/apps/options";
 import { ObjectEvents } from "@/pages/events";
 import { machineAddresses, machineState } from "@/pages/machines/actions";
 import { portNames } from "@/pages/machines/detail";
@@ -22,7 +23,6 @@ import { Log, type LogSource } from "@/ui/log";
 import { Table } from "@/ui/table";
 
 const AppShell = lazy(async () => (await import("@/remote/terminal")).AppShell);
-import { runtimeFacts } from "./options";
 
 interface Props {
   app: Live<"app">;
