@@ -461,9 +461,12 @@ func (st *State) ServersIn(zone string) iter.Seq[*argonv1.Server] {
 }
 
 // ImagesToRun returns the IDs of the images that a server needs in order to run a workload: the
-// image of a container, or the kernel and the initrd of a machine.
+// current and next image of a container, or the kernel and the initrd of a machine.
 func (st *State) ImagesToRun(m *argonv1.Machine) (ids []string) {
 	if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
+		ids = append(ids, id)
+	}
+	if id := m.GetInstanceOf().GetNextImageId(); id != "" && record.HasGuest(m) {
 		ids = append(ids, id)
 	}
 	for _, name := range record.BootImages(m) {

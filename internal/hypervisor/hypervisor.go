@@ -121,7 +121,12 @@ type Health struct {
 	HTTPPath string
 	Port     uint16
 	Command  []string
-	Interval time.Duration // 0 selects the default
+	// These options are those of argonv1.HealthCheck. Zero selects the default.
+	Interval, Timeout, StartPeriod, StartInterval time.Duration
+	Retries                                       uint32
+	// Liveness stops a container that turns from healthy to unhealthy, and kills it after StopTimeout.
+	Liveness    bool
+	StopTimeout time.Duration
 }
 
 // Mount describes where a disk is mounted in a container.
@@ -287,6 +292,8 @@ type Status struct {
 	State RunState
 	// Unhealthy is true if the guest is running but failing its health check.
 	Unhealthy bool
+	// HealthFailure is the reason for Unhealthy. It is empty while the guest is still starting.
+	HealthFailure string
 	// Reason is empty unless State is Paused.
 	Reason PauseReason
 }

@@ -28,6 +28,9 @@ type Publication struct {
 	// Unhealthy marks a backend that is tried only after the healthy backends of the same port. A
 	// port that is published by an app has one Publication, and so one backend, per instance.
 	Unhealthy bool
+	// Starting marks a backend that is starting or restarting. If no backend of the port is reachable,
+	// a new TCP connection waits for it.
+	Starting bool
 }
 
 // sameBackend reports whether two publications forward to the same guest.
@@ -287,7 +290,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 
 // forward serves one accepted connection until it ends or the machine moves.
 func (l *listener) forward(ctx context.Context, conn net.Conn) {
-	ctx, guest, end := l.dialBackend(ctx)
+	ctx, guest, end := l.awaitBackend(ctx)
 	if guest == nil {
 		reset(conn)
 		return

@@ -66,6 +66,27 @@ func TestCopyMachine(t *testing.T) {
 	}
 }
 
+func TestCloneAndRenameVolume(t *testing.T) {
+	w := withVolume(t, "db")
+	for name, linked := range map[string]bool{"full": false, "linked": true} {
+		res, err := call(t, w.volumes.CloneVolume, &argonv1.CloneVolumeRequest{Name: "db", Clone: name, Linked: linked})
+		if base := res.GetVolume().GetVolume().GetBase(); err != nil || base == nil || base.GetFlattening() == linked {
+			t.Errorf("%s clone: %v, %v", name, res, err)
+		}
+	}
+	_, err := call(t, w.volumes.CloneVolume, &argonv1.CloneVolumeRequest{Name: "db", Clone: "full"})
+	wantError(t, err, connect.CodeAlreadyExists, "already exists")
+	_, err = call(t, w.volumes.SetVolume, &argonv1.SetVolumeRequest{Name: "db", NewName: "full"})
+	wantError(t, err, connect.CodeAlreadyExists, "already exists")
+	res, err := call(t, w.volumes.SetVolume, &argonv1.SetVolumeRequest{Name: "db", NewName: "old"})
+	w.must(err)
+	if s := res.GetVolume().GetVolume().GetSnapshots(); len(s) != 2 || s[0].GetRemoving() == s[1].GetRemoving() {
+		t.Errorf("want only the linked clone's snapshot to be kept: %v", s)
+	}
+	_, err = call(t, w.volumes.CloneVolume, &argonv1.CloneVolumeRequest{Name: "old", Clone: "db"})
+	w.must(err)
+}
+
 // A disk that is being detached is not cloned.
 func TestCopyWithoutDetached(t *testing.T) {
 	w := newFixture(t)

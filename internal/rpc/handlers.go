@@ -622,6 +622,10 @@ func (h volumeHandler) SetVolume(ctx context.Context, req *connect.Request[argon
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.SetVolume)
 }
 
+func (h volumeHandler) CloneVolume(ctx context.Context, req *connect.Request[argonv1.CloneVolumeRequest]) (*connect.Response[argonv1.CloneVolumeResponse], error) {
+	return unary(ctx, req, h.api.volumes, volumeops.Volumes.CloneVolume)
+}
+
 func (h volumeHandler) FlattenVolume(ctx context.Context, req *connect.Request[argonv1.FlattenVolumeRequest]) (*connect.Response[argonv1.FlattenVolumeResponse], error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.FlattenVolume)
 }

@@ -39,6 +39,8 @@ var longTier = []string{
 	"TestCephVolumes", "TestStore", "TestCephServerLoss",
 	// Shares with Debian guests as clients.
 	"TestFullShare", "TestShareSuites",
+	// Several rolling updates and restarts of an app.
+	"TestUpdateUnderLoad", "TestLiveness", "TestInitJob",
 	// Shares in Ceph.
 	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
 	// Several power cycles of a whole cluster.

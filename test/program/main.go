@@ -40,6 +40,19 @@ func main() {
 		}
 		return
 	}
+	if len(os.Args) > 2 && os.Args[1] == "add" { // increments the number in a file
+		if _, err := add(os.Args[2]); err != nil {
+			panic(err)
+		}
+		return
+	}
+	if len(os.Args) > 2 && os.Args[1] == "absent" { // fails if a file exists
+		if _, err := os.Stat(os.Args[2]); err == nil {
+			fmt.Println(os.Args[2], "exists")
+			os.Exit(1)
+		}
+		return
+	}
 	host, err := os.Hostname()
 	if err != nil {
 		panic(err)

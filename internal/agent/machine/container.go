@@ -15,7 +15,7 @@ import (
 )
 
 // containerOf returns the container spec of an app instance, or nil for a virtual machine.
-func containerOf(m *argonv1.Machine) *hypervisor.Container {
+func containerOf(st *catalog.State, m *argonv1.Machine) *hypervisor.Container {
 	c := m.GetSpec().GetContainer()
 	if !record.IsContainer(m) {
 		return nil
@@ -25,9 +25,7 @@ func containerOf(m *argonv1.Machine) *hypervisor.Container {
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), ReadOnly: c.GetReadOnly(), Terminal: c.GetTerminal(),
 		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(), StopSignal: c.GetStopSignal(), Options: runOptionsOf(c),
 	}
-	if h := c.GetHealth(); h != nil {
-		is.Health = &hypervisor.Health{HTTPPath: h.GetHttpPath(), Port: uint16(h.GetPort()), Command: h.GetCommand(), Interval: h.GetInterval().AsDuration()}
-	}
+	is.Health = healthOf(st, m)
 	for _, at := range c.GetMounts() {
 		is.Mounts = append(is.Mounts, hypervisor.Mount{Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem()})
 	}

@@ -73,11 +73,13 @@ func (p *Pass) planMachines() {
 func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	rc, key := p.rc, "machine/"+id
 	if epoch := m.GetAssignment().GetEpoch(); reconcile.AssignedTo(m, rc.ServerID) && epoch != local.epoch {
-		local.epoch, local.restartAt = epoch, time.Time{}
+		local.epoch, local.restartAt, local.crash = epoch, time.Time{}, ""
 		p.plan.ResetBackoff(key)
 	}
 	seen := p.observeMachine(key, m, local)
+	p.planNextImage(m, local)
 	o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed)
+	o.prepared, o.lastFailure = local.prepared, local.crash
 	if o = explainShutdown(o, p.plan.State.Cluster, m); ok && rc.differs(o, m, p.plan.Now) {
 		name := p.serverName()
 		p.plan.Add("status/"+id, reconcile.Job{Step: fmt.Sprint(o), Run: func(ctx context.Context) error { return rc.report(ctx, m, name, o) }})

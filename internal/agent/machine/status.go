@@ -43,6 +43,9 @@ type observation struct {
 	unhealthy bool
 	// awaitsOrder is set while the start order delays the machine.
 	awaitsOrder bool
+	// lastFailure describes the last crash that this daemon process has seen.
+	lastFailure string
+	prepared    *argonv1.PreparedImage
 	// diskSizes are the sizes of the disks as announced to the guest.
 	diskSizes []*argonv1.DiskSize
 }
@@ -124,6 +127,8 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 		o.state, o.reason = statePaused, cmp.Or(disks.waitReason, string(g.status.Reason))
 	case disks.waitReason != "":
 		o.state, o.reason = statePaused, disks.waitReason
+	default:
+		o.reason = g.status.HealthFailure
 	}
 	return o
 }
@@ -140,6 +145,10 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
 		Guest: o.guest, AwaitsStartOrder: o.awaitsOrder,
 		LimitsDetail: o.limits, DevicesDetail: o.devices, Unhealthy: o.unhealthy, DiskSizes: o.diskSizes,
+		PreparedImage: o.prepared, LastFailure: reconcile.Sanitize(o.lastFailure),
+	}
+	if next.LastFailure == "" && old.GetEpoch() == next.Epoch {
+		next.LastFailure = old.GetLastFailure()
 	}
 	if record.GuestIn(o.state) && next.Acceleration == argonv1.Acceleration_ACCELERATION_UNSPECIFIED {
 		next.Acceleration = old.GetAcceleration()
@@ -150,6 +159,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	same := old.GetState() == next.State && old.GetUnhealthy() == o.unhealthy && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
 	if same && !markedLost && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
 		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
+		old.GetLastFailure() == next.LastFailure && proto.Equal(old.GetPreparedImage(), o.prepared) &&
 		slices.EqualFunc(old.GetDiskSizes(), o.diskSizes, func(a, b *argonv1.DiskSize) bool { return proto.Equal(a, b) }) {
 		return false
 	}
@@ -174,8 +184,8 @@ func statusEvent(m *argonv1.Machine, old *argonv1.MachineStatus, serverName stri
 	now := m.GetStatus()
 	if now.GetState() == old.GetState() && now.GetEpoch() == old.GetEpoch() {
 		switch {
-		case now.GetUnhealthy() && !old.GetUnhealthy():
-			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", "health check is failing")
+		case now.GetUnhealthy() && (!old.GetUnhealthy() || old.GetReason() == "" && now.GetReason() != ""):
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", cmp.Or(now.GetReason(), "health check is failing"))
 		case old.GetUnhealthy() && !now.GetUnhealthy():
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-healthy", "healthy")
 		}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -38,6 +39,8 @@ type machine struct {
 	// epoch is the epoch of the last assignment seen. Failures under an earlier assignment are
 	// forgotten, because the new one may have a different spec.
 	epoch uint64
+	// prepared is the result of unpacking the instance's next image, or nil if there is none yet.
+	prepared *argonv1.PreparedImage
 	// lastStart is the time of the last attempt to start a guest.
 	lastStart time.Time
 	orderWait orderWait

@@ -43,8 +43,15 @@ func (c *Container) Exit() (Exit, error) { return readExit(c.dir, c.runner.Exit(
 // Status returns the container's status, blocking until its volumes are available. It returns
 // ErrEnded if the container has exited.
 func (c *Container) Status(ctx context.Context) (Status, error) {
+	s, _, err := c.Health(ctx)
+	return s, err
+}
+
+// Health is like Status, but also returns why the health check has failed. The reason is empty for
+// a container that is healthy or still starting.
+func (c *Container) Health(ctx context.Context) (s Status, failure string, err error) {
 	a, err := c.call(ctx, request{Op: opState})
-	return a.Status, err
+	return a.Status, a.HealthFailure, err
 }
 
 // Start starts the container's main process. It does nothing if the process has already started.

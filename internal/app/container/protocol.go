@@ -56,6 +56,8 @@ type response struct {
 	Error  string `json:"error,omitempty"`
 	Status Status `json:"status,omitempty"`
 	Exit   *Exit  `json:"exit,omitempty"`
+	// HealthFailure is the reason why the health check has failed, or empty.
+	HealthFailure string `json:"health_failure,omitempty"`
 }
 
 // withShortPath passes its callback a path to dir/name that is short enough for a Unix socket

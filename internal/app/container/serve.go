@@ -93,7 +93,7 @@ func (k *shimState) handle(l link.Conn) {
 	default:
 		err = errors.New("the container's shim is older than the server; restart the container to upgrade it")
 	}
-	if a.Status = k.state(); err != nil {
+	if a.Status, a.HealthFailure = k.health(); err != nil {
 		a.Error = err.Error()
 	}
 	_ = l.Send(a) // the client may have disconnected

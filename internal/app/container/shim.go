@@ -67,10 +67,14 @@ type shimState struct {
 
 	mu     sync.Mutex
 	status Status
+	// healthFailure is the reason why the health check has failed, or empty.
+	healthFailure string
 	// exited is closed when the main process has exited.
 	exited chan struct{}
 	// killed is set once SIGKILL is being sent to the main process.
 	killed atomic.Bool
+	// stopping is set once the stop signal is being sent to the main process.
+	stopping atomic.Bool
 }
 
 // errNoMemory indicates that a process was OOM-killed while creating the container.
@@ -126,8 +130,9 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 		serving.Go(func() { r.serve(running) })
 	}
 	serving.Go(func() { k.serve(l) })
+	var healthFailure string
 	if h := k.spec.Health; h != nil {
-		serving.Go(func() { k.monitorHealth(*h) })
+		serving.Go(func() { healthFailure = k.monitorHealth(*h) })
 	}
 	serving.Go(k.killOnHelperExit)
 	exit, err := k.wait()
@@ -135,6 +140,7 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 	_ = l.Close()
 	end()
 	serving.Wait()
+	exit.HealthFailure = healthFailure
 	return exit, err
 }
 
@@ -207,6 +213,7 @@ func (k *shimState) signal(s unix.Signal) error {
 
 // terminate sends the stop signal to the main process.
 func (k *shimState) terminate() error {
+	k.stopping.Store(true)
 	how, err := signals.Number(k.spec.StopSignal)
 	if err != nil {
 		return err

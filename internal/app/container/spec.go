@@ -208,6 +208,8 @@ type Exit struct {
 	OutOfMemory bool `json:"out_of_memory,omitempty"`
 	// Error is the reason that the container could not run, or empty if it ran.
 	Error string `json:"error,omitempty"`
+	// HealthFailure is set if the container was stopped because its health check failed.
+	HealthFailure string `json:"health_failure,omitempty"`
 	// At is the exit time. It is zero if the container was killed together with its shim.
 	At time.Time `json:"at,omitzero"`
 }

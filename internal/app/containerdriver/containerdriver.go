@@ -81,6 +81,12 @@ func (h *Hypervisor) Capabilities() hypervisor.Capabilities {
 	}
 }
 
+// PrepareImage implements hypervisor.ImagePreparer.
+func (h *Hypervisor) PrepareImage(ctx context.Context, imageID string) error {
+	_, err := h.opts.Image(ctx, imageID)
+	return err
+}
+
 // Start implements hypervisor.Hypervisor.
 func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor.Guest, err error) {
 	if err := h.Capabilities().Check(s); err != nil {
@@ -174,7 +180,10 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
 	}
 	if h := s.Container.Health; h != nil {
-		is.Health = &container.Health{HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Interval}
+		is.Health = &container.Health{
+			HTTP: h.HTTPPath, Port: h.Port, Args: h.Command, Every: h.Interval, Timeout: h.Timeout, Retries: h.Retries,
+			StartPeriod: h.StartPeriod, StartInterval: h.StartInterval, Liveness: h.Liveness, StopTimeout: h.StopTimeout,
+		}
 	}
 	if service.Command != nil {
 		is.Args = service.Command
@@ -255,14 +264,14 @@ func (g *guest) Kill(ctx context.Context) error {
 }
 
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
-	s, err := g.Container.Status(ctx)
+	s, failure, err := g.Health(ctx)
 	switch {
 	case err != nil:
 		return hypervisor.Status{}, err
 	case s == container.Created:
 		return hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.NotStarted}, nil
 	}
-	return hypervisor.Status{State: hypervisor.Running, Unhealthy: s == container.Unhealthy}, nil
+	return hypervisor.Status{State: hypervisor.Running, Unhealthy: s == container.Unhealthy, HealthFailure: failure}, nil
 }
 
 func (g *guest) Platform(context.Context) (hypervisor.Platform, error) {
@@ -291,6 +300,8 @@ func (g *guest) ExitReason() string {
 		return ""
 	case exit.Error != "":
 		return exit.Error
+	case exit.HealthFailure != "":
+		return exit.HealthFailure
 	case exit.OutOfMemory:
 		return "out of memory"
 	case exit.Signal != "":
@@ -336,10 +347,10 @@ type Executor interface {
 	Exec(ctx context.Context, o container.ExecOptions) (container.Exit, error)
 }
 
-// Code returns the main process's exit code, or -1 if it is unknown.
+// Code returns the main process's exit code, or -1 if it is unknown or the health check failed.
 func (g *guest) Code() int {
 	exit, err := g.Exit()
-	if err != nil || exit.Error != "" {
+	if err != nil || exit.Error != "" || exit.HealthFailure != "" {
 		return -1
 	}
 	return exit.Code

@@ -305,9 +305,9 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	if looks := progressLine(v); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
 	}
-	why := g.GetProblem()
+	why := blocker(g)
 	for _, m := range v.GetInstances() {
-		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" && s.GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
+		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" {
 			why = describeInstance(m.GetMachine())
 		} else if why == "" && s.GetUnhealthy() {
 			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
@@ -373,7 +373,7 @@ func progressLine(v *argonv1.AppView) string {
 		}
 		line += fmt.Sprintf(", %d to be replaced", old)
 	}
-	if p := v.GetApp().GetProblem(); p != "" {
+	if p := blocker(v.GetApp()); p != "" {
 		line += " (" + p + ")"
 	}
 	return line
@@ -443,6 +443,9 @@ var Details = []output.Column[*argonv1.AppView]{
 		}
 		return output.Plain("auto (stay with a local volume, otherwise restart)")
 	}},
+	{Name: "health check", Value: healthCell},
+	{Name: "depends on", Value: dependenciesCell},
+	{Name: "update order", Value: updateOrderCell},
 	{Name: "on update failure", Value: func(v *argonv1.AppView) output.Cell {
 		if action := v.GetApp().GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(action))
@@ -512,7 +515,9 @@ func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView
 		{Name: "since", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetMachine().GetStatus().GetSince()))
 		}},
-		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(instanceReason(v.GetMachine().GetStatus())) }},
+		{Name: "reason", Value: func(v view) output.Cell {
+			return output.Plain(cmp.Or(instanceReason(v.GetMachine().GetStatus()), instanceNote(v.GetMachine())))
+		}},
 	}
 }
 

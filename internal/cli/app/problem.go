@@ -10,12 +10,12 @@ import (
 // appProblem returns the problem that is reported for the app as a whole. If there is none, it
 // describes the app's first failed instance.
 func appProblem(v *argonv1.AppView) string {
-	if problem := v.GetApp().GetProblem(); problem != "" {
+	if problem := blocker(v.GetApp()); problem != "" {
 		return problem
 	}
 	for _, m := range v.GetInstances() {
 		// An instance with BeforeLoss is waiting for a lost server, where it may still be running.
-		if s := m.GetMachine().GetStatus(); s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil {
+		if s := m.GetMachine().GetStatus(); s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil || s.GetUnhealthy() && s.GetReason() != "" {
 			return describeInstance(m.GetMachine())
 		}
 	}

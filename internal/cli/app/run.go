@@ -3,10 +3,7 @@ package app
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -104,6 +101,9 @@ func updateCommand(sess *session.Session) *cobra.Command {
 --env, --secret, --env-secret and --on-label add an entry or change the entry
 with the same name; --unpublish and the --remove-* flags remove one.
 
+Servers unpack a new image before any instance stops. A stateless app runs one
+additional instance during the update, so that it stays available.
+
 Instances are replaced one at a time, each after the previous one is healthy. If
 a new instance exits or misses --update-deadline, an app without volumes is
 rolled back. An app with volumes is not: its update pauses until the instance is
@@ -131,10 +131,7 @@ With --timeout, the command keeps waiting for a paused update.
 			return err
 		}
 		// Apply the flags to a scratch spec, to find syntax errors before any image is imported.
-		// The real app may already have a health check. The scratch spec therefore has one too, so
-		// that --health-interval is accepted without --health.
-		scratch := &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{Health: &argonv1.HealthCheck{}}}}
-		return flags.read(cmd, args, scratch)
+		return flags.read(cmd, args, &argonv1.AppSpec{})
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
 		networks, err := networkNamesByID(ctx, c)
@@ -191,12 +188,12 @@ type appFlags struct {
 	secrets, envSecrets           []string
 	reloadSignal, messagingGroup  string
 	allowMessaging, denyMessaging []string
-	health                        string
+	lifecycle                     lifecycleFlags
 	job, pin, mayMove             bool
 	priority                      string
 	tasks                         argonv1.Job // job flags that need no parsing
 	taskTimeout                   time.Duration
-	healthInterval, stopTimeout   time.Duration
+	stopTimeout                   time.Duration
 	updateDeadline                time.Duration
 	onFailure, onUpdateFailure    string
 }
@@ -238,8 +235,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "scheduling priority when capacity is short: low, ordinary, high or highest")
 	f.StringVar(&p.onFailure, "on-failure", "", "failover `POLICY` when an instance's server is lost: restart, stay on that server, or auto (default: auto, which stays with a local volume and otherwise restarts)")
 	completion.Words(cmd, "on-failure", "auto", "restart", "stay")
-	f.StringVar(&p.health, "health", "", "health check `PROBE` for each instance: http:PORT/PATH, tcp:PORT or run:COMMAND")
-	f.DurationVar(&p.healthInterval, "health-interval", 0, "interval between health checks (default 5s)")
+	p.lifecycle.add(sess, cmd)
 	f.DurationVar(&p.stopTimeout, "stop-timeout", 0, "time for an instance to exit before it is killed (default 10s)")
 	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new instance to become healthy during an update (default 2m)")
 	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the app has volumes and otherwise rolls back)")
@@ -350,28 +346,10 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	if given("reload-signal") {
 		c.ReloadSignal = p.reloadSignal
 	}
-	if err := cmp.Or(p.options.read(given, c), p.addLists(s), p.readHealth(given, c)); err != nil {
+	if err := cmp.Or(p.options.read(given, c), p.addLists(s), p.lifecycle.read(given, s)); err != nil {
 		return command.Usagef(cmd, "%v", err)
 	}
 	return nil
-}
-
-// readHealth changes the health check, its interval, or both.
-func (p *appFlags) readHealth(given func(string) bool, c *argonv1.Container) (err error) {
-	every := c.GetHealth().GetInterval().AsDuration()
-	if given("health-interval") {
-		every = p.healthInterval
-	}
-	switch {
-	case given("health"):
-		c.Health, err = parseHealth(p.health, every)
-	case !given("health-interval"):
-	case c.GetHealth() == nil:
-		return errors.New("--health-interval needs a health check: add --health")
-	default:
-		c.Health.Interval = durationpb.New(every)
-	}
-	return err
 }
 
 // readJob applies the given job flags to a spec.
@@ -422,29 +400,4 @@ func mergeEnv(has, set []string) []string {
 		has = append(has, e)
 	}
 	return has
-}
-
-// parseHealth parses http:PORT/PATH, tcp:PORT or run:COMMAND. Empty text means no health check.
-func parseHealth(text string, every time.Duration) (*argonv1.HealthCheck, error) {
-	if text == "" {
-		return nil, nil
-	}
-	h := &argonv1.HealthCheck{}
-	if every > 0 {
-		h.Interval = durationpb.New(every)
-	}
-	way, rest, _ := strings.Cut(text, ":")
-	if way == "run" && rest != "" {
-		h.Command = []string{"/bin/sh", "-c", rest}
-		return h, nil
-	}
-	port, path, _ := strings.Cut(rest, "/")
-	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil || n == 0 || way != "http" && (way != "tcp" || path != "") {
-		return nil, fmt.Errorf("invalid --health %q (want http:PORT/PATH, tcp:PORT or run:COMMAND)", text)
-	}
-	if h.Port = uint32(n); way == "http" {
-		h.HttpPath = "/" + path
-	}
-	return h, nil
 }

@@ -26,6 +26,8 @@ import (
 type removeFlags struct {
 	volumes, shares, ports, networks, env, secrets, envSecrets, serverLabels, capabilities []string
 	options                                                                                optionRemovals
+
+	dependencies []string
 }
 
 func (r *removeFlags) add(cmd *cobra.Command) {
@@ -33,6 +35,7 @@ func (r *removeFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount a volume, given by its `NAME|PATH`, and keep its data (repeatable)")
 	f.StringArrayVar(&r.shares, "remove-share", nil, "unmount a share, given by its `NAME|PATH` (repeatable)")
+	f.StringArrayVar(&r.dependencies, "remove-depends-on", nil, "remove the dependency on this `APP` (repeatable)")
 	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this `HOST_PORT[/udp]`, such as 8080 (repeatable)")
 	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME` (repeatable)")
@@ -49,6 +52,7 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 	return cmp.Or(
 		r.options.apply(c),
 		cliflag.RemoveEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.AppVolume) []string { return []string{v.GetName(), v.GetPath()} }),
+		cliflag.RemoveEntries(&s.DependsOn, "remove-depends-on", r.dependencies, func(d *argonv1.AppDependency) []string { return []string{d.GetApp()} }),
 		cliflag.RemoveEntries(&of.Shares, "remove-share", r.shares, func(m *argonv1.ShareMount) []string { return []string{m.GetName(), m.GetPath()} }),
 		cliflag.RemoveEntries(&of.Ports, "unpublish", r.ports, func(p *argonv1.PublishedPort) []string {
 			return []string{strings.TrimSuffix(portKey(p), "/tcp"), portKey(p), workload.FormatPorts([]*argonv1.PublishedPort{p})}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
@@ -50,11 +51,12 @@ func showCommand(sess *session.Session) *cobra.Command {
 		Use:   "show",
 		Short: "Show server utilization and proposed rebalancing moves",
 		Long: `Shows the utilization of each server and the proposed moves of machines and
-volume replicas. The gain of a move is how much fuller the source server is
-than the destination would be afterwards. A move that will not happen
-automatically is listed with the reason.
+volume replicas. Each move names the column that it improves most, with the values
+before and after the move on both servers. A move can also improve data locality
+or satisfy a placement rule, even if that raises the score. A move that will not
+happen automatically is listed with the reason.
 
-The score is 0 when all servers are equally loaded.`,
+The score covers all columns, and is 0 when all servers are equally loaded.`,
 		Example: "  argon balance show\n  argon balance show -o json | jq .score",
 		Args:    command.NoArgs,
 	}
@@ -100,13 +102,22 @@ func printBalance(sess *session.Session, res *argonv1.ShowBalanceResponse) error
 
 func percent(part float64) output.Cell { return output.Plain(fmt.Sprintf("%.0f %%", 100*part)) }
 
+// change formats a utilization before and after a move.
+func change(before, after float64) output.Cell {
+	if before == after {
+		return output.Plain("")
+	}
+	return output.Plain(fmt.Sprintf("%.0f → %.0f %%", 100*before, 100*max(0, after)))
+}
+
 var balanceServerColumns = []output.Column[*argonv1.BalanceServer]{
 	{Name: "server", Value: func(s *argonv1.BalanceServer) output.Cell { return output.Plain(s.GetServerName()) }},
 	{Name: "cpus", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetCpus()) }},
 	{Name: "memory", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetMemory()) }},
-	{Name: "disk", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetDisk()) }},
+	{Name: "disk allocated", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetDiskAllocated()) }},
 	{Name: "cpus used", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetCpusUsed()) }},
 	{Name: "memory used", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetMemoryUsed()) }},
+	{Name: "disk used", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetDisk()) }},
 	{Name: "network", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetNetwork()) }},
 }
 
@@ -122,9 +133,14 @@ var balanceMoveColumns = []output.Column[*argonv1.BalanceMove]{
 	}},
 	{Name: "from", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(m.GetFromServerName()) }},
 	{Name: "to", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(m.GetToServerName()) }},
-	{Name: "gain", Value: func(m *argonv1.BalanceMove) output.Cell {
-		return output.Plain(cmp.Or(m.GetViolatedRule(), fmt.Sprintf("%.0f %%", m.GetGain())))
+	{Name: "improves", Value: func(m *argonv1.BalanceMove) output.Cell {
+		if m.GetImproves() == "disk" {
+			return output.Plain("disk used")
+		}
+		return output.Plain(cmp.Or(m.GetViolatedRule(), strings.ReplaceAll(m.GetImproves(), "_", " ")))
 	}},
+	{Name: "on source", Value: func(m *argonv1.BalanceMove) output.Cell { return change(m.GetFromBefore(), m.GetFromAfter()) }},
+	{Name: "on target", Value: func(m *argonv1.BalanceMove) output.Cell { return change(m.GetToBefore(), m.GetToAfter()) }},
 	{Name: "size", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(humanize.IBytes(m.GetBytes())) }},
 	{Name: "status", Value: func(m *argonv1.BalanceMove) output.Cell {
 		if m.GetInProgress() {

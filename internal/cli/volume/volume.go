@@ -30,7 +30,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon volume ls
   argon volume connect db`,
 		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess),
-		connectCommand(sess), promoteCommand(sess),
+		cloneCommand(sess), renameCommand(sess), connectCommand(sess), promoteCommand(sess),
 		setCommand(sess), resizeCommand(sess), moveCommand(sess), flattenCommand(sess), scrubCommand(sess),
 		exportCommand(sess), importCommand(sess), trustCommand(sess))
 }

@@ -48,8 +48,13 @@ func (p *Planner) app(g *argonv1.App) {
 	}
 	if g.GetSpec().GetJob() != nil {
 		p.job(g, instances)
-		return
+	} else if !p.waitsForDependencies(g, instances) {
+		p.service(g, instances)
 	}
+}
+
+// service plans the next step for an app whose instances run continuously.
+func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
 	problem, current := "", []*argonv1.Machine(nil)
 	for _, place := range apps.Slots(p.st, g) {
 		m := instances[place.Number]
@@ -57,17 +62,49 @@ func (p *Planner) app(g *argonv1.App) {
 		switch {
 		case m == nil:
 			problem = cmp.Or(problem, p.createInstance(g, place))
-		case m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED: // an instance that is being removed is recreated once it is gone
+		case m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED: // the instance is recreated once it is gone
+		case apps.LacksVolumes(m):
+			problem = cmp.Or(problem, p.reclaimVolumes(g, m))
+		default:
 			current = append(current, p.syncInstance(g, m))
 		}
 	}
-	for _, m := range instances {
-		p.removeInstance(m)
+	surge, watched := p.surge(g, current, instances[apps.SurgeNumber(g.GetSpec())]), current
+	if surge.instance != nil {
+		delete(instances, apps.SurgeNumber(g.GetSpec()))
+		watched = append(slices.Clone(current), surge.instance)
 	}
-	if p.handleFailedUpdate(g, current, problem) {
+	for _, number := range slices.Sorted(maps.Keys(instances)) {
+		if m := instances[number]; p.drainConnections(m) {
+			p.removeInstance(m)
+		}
+	}
+	if p.handleFailedUpdate(g, watched, problem) {
 		return
 	}
-	p.updateAppStatus(g, current, cmp.Or(problem, p.update(g, current)))
+	p.updateAppStatus(g, current, cmp.Or(problem, surge.problem, p.update(g, current, surge.pending)))
+}
+
+// waitsForDependencies reports whether an app must not start yet, and records the reason. An app has
+// started once one of its instances is meant to run. A failover does not change that.
+func (p *Planner) waitsForDependencies(g *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
+	started := func(m *argonv1.Machine) bool {
+		return record.ToRun(m) || g.GetRun() > 0 && m.GetInstanceOf().GetRun() == g.GetRun()
+	}
+	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || slices.ContainsFunc(values(instances), started) {
+		return false
+	}
+	what := apps.WaitingFor(p.st, g)
+	if what == "" {
+		return false
+	}
+	p.wait()
+	if what != g.GetWaitingFor() {
+		next := proto.CloneOf(g)
+		next.WaitingFor, next.Problem = what, ""
+		p.putApp(g, next, argonv1.Severity_SEVERITY_INFO, "app-waiting", "waiting for "+what)
+	}
+	return true
 }
 
 // createInstance plans the creation of an instance record and its missing volumes. On failure it
@@ -86,6 +123,9 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 	}
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		m.Status.State = argonv1.MachineState_MACHINE_STATE_STOPPED
+	}
+	if apps.StartsFirst(g.GetSpec()) && place.Number == apps.SurgeNumber(g.GetSpec()) {
+		m.InstanceOf.Withdrawn = timestamppb.New(p.now) // until the instance is healthy
 	}
 	a, err := p.updateInstance(g, m)
 	if err != nil {
@@ -151,8 +191,8 @@ func (p *Planner) excludedServers(g *argonv1.App, place apps.Slot) (ids []string
 	return ids
 }
 
-// syncInstance propagates the app's desired state and labels to an instance and returns the
-// resulting record.
+// syncInstance propagates the app's desired state, labels and next image to an instance, and ends
+// a withdrawal that is no longer needed. It returns the resulting record.
 func (p *Planner) syncInstance(g *argonv1.App, m *argonv1.Machine) *argonv1.Machine {
 	next, why := proto.CloneOf(m), ""
 	if next.Meta.Labels = g.GetMeta().GetLabels(); !maps.Equal(m.GetMeta().GetLabels(), next.GetMeta().GetLabels()) {
@@ -161,6 +201,12 @@ func (p *Planner) syncInstance(g *argonv1.App, m *argonv1.Machine) *argonv1.Mach
 	if m.GetRun().GetDesired() != g.GetDesired() {
 		next.Run.Desired, next.Run.ForceStop = g.GetDesired(), false
 		why = "has new desired state " + record.FormatEnum(g.GetDesired())
+	}
+	if image := p.nextImage(g, next); image != m.GetInstanceOf().GetNextImageId() {
+		next.InstanceOf.NextImageId, why = image, cmp.Or(why, "has a different image to prepare")
+	}
+	if c := next.GetInstanceOf(); c.GetWithdrawn() != nil && (c.GetRevision() == g.GetRevision() && record.Healthy(m) || !p.othersServe(m)) {
+		c.Withdrawn, why = nil, cmp.Or(why, "returns to load balancing")
 	}
 	if why == "" {
 		return m
@@ -193,8 +239,9 @@ func (p *Planner) removeApp(g *argonv1.App) {
 }
 
 // update performs a rolling update of the instances to the app's current revision, keeping enough
-// of them available. It returns the reason if the update cannot proceed.
-func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine) (problem string) {
+// of them available. While surgePending is set, it replaces only unhealthy instances. It returns the
+// reason if the update cannot proceed.
+func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine, surgePending bool) (problem string) {
 	stale := slices.DeleteFunc(slices.Clone(instances), func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetRevision() == g.GetRevision() })
 	if len(stale) == 0 {
 		return ""
@@ -204,7 +251,7 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine) (problem 
 		// Replacing an unhealthy instance costs no availability. A share's access settings must take
 		// effect without delay.
 		if record.Healthy(m) && !record.IsShare(g) {
-			if spare--; spare < 0 {
+			if spare--; spare < 0 || surgePending || apps.AwaitsImage(m) {
 				continue
 			}
 		}
@@ -233,12 +280,15 @@ func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem s
 	if !p.onLostServer(m) && p.waitsForPromises(m) { // the new revision may have other volumes
 		return ""
 	}
-	misplaced := p.misplaced(g, m)
-	if misplaced && record.Running(m) {
+	if p.misplaced(g, m) && record.Running(m) {
 		if why := p.unplaceableReason(m); why != "" {
 			p.wait()
 			return fmt.Sprintf("instance %d cannot move to a server with the required zone and labels: %s", m.GetInstanceOf().GetNumber(), why)
 		}
+	}
+	restart := p.needsRestart(g, m)
+	if restart && !p.drainConnections(m) {
+		return ""
 	}
 	next := proto.CloneOf(m)
 	a, err := p.updateInstance(g, next)
@@ -246,12 +296,11 @@ func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem s
 		p.wait()
 		return fmt.Sprintf("replace instance %d: %v", m.GetInstanceOf().GetNumber(), err)
 	}
-	mayKeepRunning := !misplaced && m.GetInstanceOf().GetRevision() >= g.GetRestart()
-	if mayKeepRunning && apps.SameRuntime(m.GetSpec(), next.GetSpec()) { // for example, after a rollback
+	if !restart && apps.SameRuntime(m.GetSpec(), next.GetSpec()) { // for example, after a rollback
 		p.putInstance(a, next, fmt.Sprintf("is unchanged in revision %d", g.GetRevision()))
 		return ""
 	}
-	if mayKeepRunning && apps.CanReload(m.GetSpec(), next.GetSpec()) {
+	if !restart {
 		message := fmt.Sprintf("is signaled to reload secrets for revision %d", g.GetRevision())
 		p.putInstance(a, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-secrets-reloaded", message))
 		return ""
@@ -296,7 +345,7 @@ func (p *Planner) isSettled(m *argonv1.Machine) bool {
 // completes.
 func (p *Planner) updateAppStatus(g *argonv1.App, instances []*argonv1.Machine, problem string) {
 	next := proto.CloneOf(g)
-	next.Problem, next.UpdatePaused = problem, false
+	next.Problem, next.UpdatePaused, next.WaitingFor = problem, false, ""
 	if g.GetUpdating() && problem == "" {
 		next.Updating = slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
 			return !p.onLostServer(m) && (m.GetInstanceOf().GetRevision() != g.GetRevision() || g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.isSettled(m))

@@ -53,6 +53,8 @@ type appCluster struct {
 	// highest number of tasks that ran at once.
 	badTask    uint32
 	maxHealthy int
+	// prepared is the result that agents report for an instance's next image.
+	prepared *argonv1.PreparedImage
 	// endlessTasks keeps job tasks from completing.
 	endlessTasks bool
 	// clockOffset is how far the agents' clocks are ahead of the leader's.
@@ -121,6 +123,7 @@ func (r *appCluster) agent(m *argonv1.Machine) *argonv1.Machine {
 	}
 	next.Status = &argonv1.MachineStatus{State: state, ServerId: on, Epoch: m.GetAssignment().GetEpoch(), Reason: reason, Since: m.GetStatus().GetSince()}
 	next.Status.Unhealthy = r.unhealthy != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.unhealthy)
+	next.Status.PreparedImage = r.prepared
 	if proto.Equal(next, m) {
 		return nil
 	}
@@ -243,8 +246,8 @@ func TestUpdate(t *testing.T) {
 			r.Apps.Put("g", updated(r.Apps.Get("g"), "new"))
 			r.advance(time.Minute)
 			r.expect("web-1@a", "web-2@b", "web-3@c")
-			if r.minHealthy != 2 {
-				t.Errorf("minimum healthy instances = %d, want 2 of 3", r.minHealthy)
+			if r.minHealthy != 3 {
+				t.Errorf("minimum healthy instances = %d, want 3 of 3", r.minHealthy)
 			}
 			g, want := r.Apps.Get("g"), "new"
 			if bad != "" {
@@ -271,6 +274,7 @@ func TestSecrets(t *testing.T) {
 	for _, c := range []struct{ signal, variable string }{{"SIGHUP", ""}, {"SIGHUP", "KEY"}, {"", ""}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			g := webApp()
+			g.Spec.UpdateOrder = stopFirst
 			g.Spec.Template.Container.ReloadSignal = c.signal
 			g.Spec.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Variable: c.variable, Version: 1}}
 			r := newAppCluster(t, g, "a", "b", "c")
@@ -310,7 +314,7 @@ func TestRestart(t *testing.T) {
 	r.minHealthy = 3
 	r.set(func(g *argonv1.App) { g.Revision, g.Restart, g.Updating = 2, 2, true })
 	r.advance(time.Minute)
-	if r.minHealthy != 2 || epochs() != before+3 || r.Apps.Get("g").GetUpdating() {
+	if r.minHealthy != 3 || epochs() != before+3 || r.Apps.Get("g").GetUpdating() {
 		t.Errorf("minimum healthy instances = %d; %d of 3 restarted", r.minHealthy, epochs()-before)
 	}
 }

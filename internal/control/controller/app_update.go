@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -26,15 +25,10 @@ func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machin
 	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
 	}
-	deadline := apps.UpdateDeadline(g.GetSpec())
-	i := slices.IndexFunc(instances, func(m *argonv1.Machine) bool {
-		return m.GetInstanceOf().GetRevision() == g.GetRevision() && p.failed(m, deadline)
-	})
-	if i < 0 {
+	why := p.updateFailure(g, instances)
+	if why == "" {
 		return false
 	}
-	cause := cmp.Or(instances[i].GetStatus().GetReason(), fmt.Sprintf("update deadline of %v exceeded", deadline))
-	why := fmt.Sprintf("instance %d did not become healthy: %s", instances[i].GetInstanceOf().GetNumber(), cause)
 	if apps.RollsBack(g.GetSpec(), g.GetHistory()[good].GetSpec()) {
 		err := p.checkRollbackQuota(g, good)
 		if err == nil {
@@ -49,6 +43,26 @@ func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machin
 	}
 	p.pauseUpdate(g, why)
 	return true
+}
+
+// updateFailure returns the reason why an app's update has failed, or "" if it has not.
+func (p *Planner) updateFailure(g *argonv1.App, instances []*argonv1.Machine) string {
+	deadline := apps.UpdateDeadline(g.GetSpec())
+	for _, m := range instances {
+		c, s := m.GetInstanceOf(), m.GetStatus()
+		if image := s.GetPreparedImage(); apps.AwaitsImage(m) && image.GetImageId() == c.GetNextImageId() {
+			return fmt.Sprintf("prepare the image for instance %d: %s", c.GetNumber(), image.GetError())
+		}
+		if c.GetRevision() != g.GetRevision() || !p.failed(m, deadline) {
+			continue
+		}
+		cause := s.GetReason()
+		if s.GetState() != argonv1.MachineState_MACHINE_STATE_FAILED {
+			cause = join(fmt.Sprintf("update deadline of %v exceeded", deadline), cause)
+		}
+		return fmt.Sprintf("instance %d did not become healthy: %s", c.GetNumber(), cause)
+	}
+	return ""
 }
 
 // failed reports whether an instance has exited, or has been unhealthy for longer than deadline.

@@ -81,7 +81,27 @@ func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, er
 		p.discardVolumes(a)
 		return Action{}, err
 	}
+	for _, former := range apps.ReleaseVolumes(p.st, m) {
+		p.ledger.PutMachine(former)
+		a.Put = append(a.Put, former)
+	}
 	return a, nil
+}
+
+// reclaimVolumes returns to a stopped instance the volumes that a job has used. If the job still
+// needs them and thereby keeps the app from starting, reclaimVolumes returns the reason.
+func (p *Planner) reclaimVolumes(g *argonv1.App, m *argonv1.Machine) (problem string) {
+	next := proto.CloneOf(m)
+	a, err := p.updateInstance(g, next)
+	if err == nil {
+		p.putInstance(a, next, "has its volumes back")
+		return ""
+	}
+	p.wait()
+	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return ""
+	}
+	return fmt.Sprintf("start instance %d: %v", m.GetInstanceOf().GetNumber(), err)
 }
 
 // putInstance plans an update of the instance's record m. The caller passes the Action that

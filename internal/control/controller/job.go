@@ -28,7 +28,7 @@ const (
 
 // job plans the next step for a job's tasks.
 func (p *Planner) job(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
-	if p.maybeStartRun(g, instances) {
+	if p.maybeStartRun(g, instances) || g.GetRun() > 0 && g.GetRunEnded() == nil && p.waitsForDependencies(g, instances) {
 		return
 	}
 	job := g.GetSpec().GetJob()
@@ -99,7 +99,7 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 				why = "the start deadline was missed"
 			}
 			next.RunStarted = timestamppb.New(p.now)
-			p.actJob(g, next, argonv1.Severity_SEVERITY_WARNING, "app-run-skipped", fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
+			p.putApp(g, next, argonv1.Severity_SEVERITY_WARNING, "app-run-skipped", fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
 			return true
 		}
 	}
@@ -111,7 +111,7 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 	}
 	next.Run++
 	next.RunStarted, next.RunEnded = timestamppb.New(p.now), nil
-	p.actJob(g, next, argonv1.Severity_SEVERITY_INFO, "app-started", fmt.Sprintf("run %d started", next.GetRun()))
+	p.putApp(g, next, argonv1.Severity_SEVERITY_INFO, "app-started", fmt.Sprintf("run %d started", next.GetRun()))
 	return true
 }
 
@@ -131,10 +131,10 @@ func (p *Planner) endRun(g *argonv1.App, failed uint32) {
 		severity, reason = argonv1.Severity_SEVERITY_ERROR, "app-failed"
 		message = fmt.Sprintf("run %d: %d of %d tasks failed", g.GetRun(), failed, g.GetSpec().GetJob().GetTasks())
 	}
-	p.actJob(g, next, severity, reason, message)
+	p.putApp(g, next, severity, reason, message)
 }
 
-func (p *Planner) actJob(g, next *argonv1.App, severity argonv1.Severity, reason, message string) {
+func (p *Planner) putApp(g, next *argonv1.App, severity argonv1.Severity, reason, message string) {
 	p.act(Action{
 		Why: fmt.Sprintf("app %s: %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
 		Events: []*argonv1.Event{record.AppEvent(g, severity, reason, message)},

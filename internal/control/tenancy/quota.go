@@ -93,7 +93,8 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App) {
 	// Instances of an earlier revision may be larger, and remain if the update stalls.
 	var cpus, memory uint64
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
-		if m.GetAssignment().GetServerId() != "" {
+		surge := g.GetUpdating() && record.ToRun(m) && m.GetInstanceOf().GetNumber() == apps.SurgeNumber(g.GetSpec())
+		if surge || m.GetAssignment().GetServerId() != "" {
 			cpus, memory = cpus+uint64(max(1, m.GetSpec().GetCpus())), memory+m.GetSpec().GetMemoryBytes()
 		}
 	}
@@ -112,6 +113,15 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App) {
 			}
 		}
 	}
+}
+
+// WithInstance returns the usage with one more instance of an app that has no volumes.
+func (u Usage) WithInstance(st *catalog.State, template *argonv1.MachineSpec) Usage {
+	u.CPUs += uint64(max(1, template.GetCpus()))
+	u.MemoryBytes += template.GetMemoryBytes()
+	u.IPs += bridgedNICs(st, template)
+	u.addStorage(template.GetContainer().GetWritableLayerBytes(), 1)
+	return u
 }
 
 // instanceCounts returns how many instances an app has, and how many of them run at the same time.

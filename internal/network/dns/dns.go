@@ -162,7 +162,7 @@ func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
 	}
 	machine := strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+strings.TrimSuffix(zone, "."))
 	for m := range n.All() {
-		if runs := m.Local || m.Endpoint.IsValid(); m.Machine != machine && (m.App != machine || !runs) {
+		if runs := (m.Local || m.Endpoint.IsValid()) && !m.Withdrawn; m.Machine != machine && (m.App != machine || !runs) {
 			continue // an app's name resolves to all its running instances
 		}
 		for _, a := range m.Addresses {

@@ -24,6 +24,7 @@ var shop = layout.Network{
 		{Machine: "db", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.3")}},
 		{Machine: "app-1", App: "app", Local: true, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.4")}},
 		{Machine: "app-2", App: "app", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.5")}},
+		{Machine: "app-4", App: "app", Local: true, Withdrawn: true, Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.40")}},
 		{Machine: "app-3", App: "app", Endpoint: netip.MustParseAddr("192.0.2.2"), Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.6")}},
 	},
 }

@@ -89,6 +89,8 @@ type Member struct {
 	// Local is still false.
 	Tap   string
 	Local bool
+	// Withdrawn is true for an app instance that is out of load balancing.
+	Withdrawn bool
 	// MachineID is the machine's ID. It is set only together with Tap.
 	MachineID string
 	// Rate is the machine's bandwidth limit in bytes per second in each direction, or 0 for none.
@@ -256,6 +258,7 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 		is.MachineID = m.GetMeta().GetId()
 		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()
 	}
+	is.Withdrawn = m.GetInstanceOf().GetWithdrawn() != nil
 	if is.Local = on == serverID; !is.Local {
 		is.Endpoint = tunnelEndpoint(st, i.GetNetworkId(), serverID, on)
 	}

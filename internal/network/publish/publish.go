@@ -135,11 +135,19 @@ func Publications(st *catalog.State) []network.Publication {
 				Project:   m.GetMeta().GetProject(),
 				ServerID:  m.GetAssignment().GetServerId(),
 				Placement: m.GetAssignment().GetEpoch(),
-				Unhealthy: record.IsContainer(m) && !record.Healthy(m),
+				Unhealthy: record.IsContainer(m) && (!record.Healthy(m) || !record.ToRun(m) || m.GetInstanceOf().GetWithdrawn() != nil),
+				Starting:  starting(m),
 			})
 		}
 	}
 	return all
+}
+
+// starting reports whether an app instance is expected to accept connections soon.
+func starting(m *argonv1.Machine) bool {
+	s := m.GetStatus()
+	failed := s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil || s.GetUnhealthy() && s.GetReason() != ""
+	return record.IsContainer(m) && record.ToRun(m) && m.GetAssignment().GetServerId() != "" && !record.Healthy(m) && !failed
 }
 
 // Closed tracks the published ports that a server currently cannot open. It is safe for concurrent

@@ -230,7 +230,8 @@ func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*ca
 		holdGroupOwner(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
 		machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
-		if len(g.GetSpec().GetTemplate().GetPorts()) > 0 {
+		// Serialize the changes that could together claim a port twice or close a dependency cycle.
+		if len(g.GetSpec().GetTemplate().GetPorts())+len(g.GetSpec().GetDependsOn()) > 0 {
 			txn.Put(proto.CloneOf(ops.OldestServer(st)))
 		}
 		return nil
@@ -389,6 +390,8 @@ func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {
 	} else if record.ServerMount(g.GetSpec().GetTemplate()) != nil {
 		v.Image = "(mount)"
 	}
+	c := g.GetSpec().GetTemplate().GetContainer()
+	v.UsesImageHealthCheck = !apps.HasProbe(c.GetHealth()) && apps.HealthCheck(st, c, g.GetSpec().GetJob() != nil) != nil
 	if record.FormatEnum(g.GetDesired()) == "running" {
 		v.Desired = uint32(len(apps.Slots(st, g)))
 	}

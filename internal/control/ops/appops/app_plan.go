@@ -45,7 +45,7 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 	if g.Spec.Template.Container == nil {
 		g.Spec.Template.Container = &argonv1.Container{}
 	}
-	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, appBus, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares, checkAppFits} {
+	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, checkDependencies, appBus, checkUpdateOrder, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares, checkAppFits} {
 		if err := step(st, g); err != nil {
 			return asAppError(g, err)
 		}
@@ -197,8 +197,8 @@ func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
 		}
 		if old, ok := ops.ByName(&st.Volumes, apps.VolumeName(v, 1)); ok {
 			user := volumeops.MachineUsing(st, old)
-			if user != nil && user.GetInstanceOf().GetAppId() != g.GetMeta().GetId() {
-				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, old.GetMeta().GetName(), volumeops.DescribeOwner(user))
+			if err := checkVolumeUser(st, g, old.GetMeta().GetName(), user); err != nil {
+				return err
 			}
 			if store := v.GetStorage().GetStore(); user == nil && store != "" && store != driver.StoreName(old) {
 				return ops.Invalidf("%s: volume %s exists in store %s: omit the store, or move the volume first", is, old.GetMeta().GetName(), driver.StoreName(old))
@@ -210,23 +210,12 @@ func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
 	return volumeops.CheckTrustedVolumes(st, g)
 }
 
-func CheckAppContainer(_ *catalog.State, g *argonv1.App) error {
+func CheckAppContainer(st *catalog.State, g *argonv1.App) error {
 	c, is := g.GetSpec().GetTemplate().GetContainer(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if err := cmp.Or(machineops.CheckEnvironment(is, c), checkContainerLimits(is, c), checkRunOptions(is, g.GetSpec())); err != nil {
 		return err
 	}
-	if h := c.GetHealth(); h != nil {
-		ways := 0
-		for _, given := range []bool{h.GetHttpPath() != "", h.GetHttpPath() == "" && h.GetPort() != 0, len(h.GetCommand()) > 0} {
-			if given {
-				ways++
-			}
-		}
-		if every := h.GetInterval().AsDuration(); ways != 1 || h.GetPort() > 65535 || h.GetHttpPath() != "" && h.GetPort() == 0 || every < 0 || every > time.Hour {
-			return ops.Invalidf("%s: invalid health check (want exactly one of HTTP, port or command, and an interval of at most one hour)", is)
-		}
-	}
-	return nil
+	return checkHealth(st, is, c)
 }
 
 // checkAppFits returns an error if no server could currently run an instance of the app.

@@ -38,7 +38,7 @@ func (s Cluster) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 		if l.Runs || l.Keeps {
 			res.Servers = append(res.Servers, &argonv1.BalanceServer{
 				ServerName: l.Server.GetMeta().GetName(), Cpus: l.CPUs, Memory: l.Memory, Disk: l.Disk,
-				CpusUsed: l.Busy, MemoryUsed: l.Resident, Network: l.Network,
+				CpusUsed: l.Busy, MemoryUsed: l.Resident, Network: l.Network, DiskAllocated: l.Promised,
 			})
 		}
 	}
@@ -111,6 +111,7 @@ func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
 	return &argonv1.BalanceMove{
 		MachineName: record.QualifiedName(m.Machine), VolumeName: record.QualifiedName(m.Volume), ImageName: record.QualifiedName(m.Image),
 		FromServerName: ops.ServerName(st, m.From), ToServerName: ops.ServerName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.FixesRule,
+		Improves: m.Effect.Quantity, FromBefore: m.Effect.FromBefore, FromAfter: m.Effect.FromAfter, ToBefore: m.Effect.ToBefore, ToAfter: m.Effect.ToAfter,
 	}
 }
 

@@ -30,6 +30,7 @@ type operation struct {
 var operations = map[string]operation{
 	argonv1connect.ImageServiceImportImageProcedure:            {kind: catalog.KindImage, title: "Import image %s", interruptible: true},
 	argonv1connect.VolumeServiceImportVolumeProcedure:          {kind: catalog.KindVolume, title: "Import volume %s", interruptible: true},
+	argonv1connect.VolumeServiceCloneVolumeProcedure:           {kind: catalog.KindVolume, title: "Clone volume %s", interruptible: true},
 	argonv1connect.VolumeServiceExportVolumeProcedure:          {kind: catalog.KindVolume, title: "Export volume %s", interruptible: true},
 	argonv1connect.MachineServiceImportMachineProcedure:        {kind: catalog.KindMachine, title: "Import machine %s", interruptible: true},
 	argonv1connect.MachineServiceCreateMachineFromUrlProcedure: {kind: catalog.KindMachine, title: "Create machine %s from a URL", interruptible: true},

@@ -21,11 +21,11 @@ import (
 
 // This file manages the placement constraints of volumes.
 
-// SetVolume updates a volume's labels, deletion protection, replica count and placement
+// SetVolume updates a volume's name, labels, deletion protection, replica count and placement
 // constraints. It also starts and cancels moves to another store.
 func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
 	id, err := changeVolumes(ctx, s.Parts, req, func(st *catalog.State, v *argonv1.Volume, others Drafts) error {
-		if err := ops.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
+		if err := cmp.Or(rename(st, v, req.GetNewName()), ops.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels())); err != nil {
 			return err
 		}
 		ops.SetProtection(v.GetMeta(), req.DeletionProtection)
@@ -33,7 +33,7 @@ func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (
 			return planMove(st, v, req, s.Parts.Now())
 		}
 		replicas := cmp.Or(req.GetReplicas(), v.GetDesiredReplicas())
-		setsOthers := req.DeletionProtection != nil || req.GetReplicas() != 0 || len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
+		setsOthers := req.GetNewName() != "" || req.DeletionProtection != nil || req.GetReplicas() != 0 || len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
 		if req.GetStorage() == nil && setsOthers {
 			return setReplicas(st, v, replicas)
 		}

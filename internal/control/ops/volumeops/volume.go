@@ -52,18 +52,23 @@ func (s Volumes) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequ
 	if err != nil {
 		return nil, err
 	}
+	return s.awaitCreated(ctx, req.GetName())
+}
+
+// awaitCreated waits up to CreateTimeout for the replicas of a new volume, and returns the volume.
+func (s Volumes) awaitCreated(ctx context.Context, name string) (*argonv1.CreateVolumeResponse, error) {
 	bounded, cancel := context.WithTimeout(ctx, CreateTimeout)
 	defer cancel()
 	st, err := s.Parts.Await(bounded, func(st *catalog.State) bool {
-		v, ok := ops.ByName(&st.Volumes, req.GetName())
+		v, ok := ops.ByName(&st.Volumes, name)
 		return !ok || ReplicasSettled(st, v)
 	})
 	if err != nil && (st == nil || ctx.Err() != nil) {
 		return nil, err
 	}
-	v, ok := ops.ByName(&st.Volumes, req.GetName())
+	v, ok := ops.ByName(&st.Volumes, name)
 	if !ok {
-		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was being created", ops.Resource{Kind: "volume", Name: req.GetName()})
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was being created", ops.Resource{Kind: "volume", Name: name})
 	}
 	return &argonv1.CreateVolumeResponse{Volume: apiview.Volume(st, v), Warnings: MissingReplicaWarnings(st, v)}, nil
 }

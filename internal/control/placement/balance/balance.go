@@ -36,6 +36,8 @@ type Move struct {
 	// "apart" (anti-affinity) or "together" (affinity). Such a move is made even if it does not
 	// improve the balance. FixesRule is empty for other moves.
 	FixesRule string
+	// Effect is unset for a move that fixes a rule or is in progress.
+	Effect Effect
 }
 
 // better reports whether m should be preferred to another move.

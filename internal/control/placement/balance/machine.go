@@ -120,16 +120,3 @@ func (b *balance) applyMachineMove(m Move) {
 	next.Status.ServerId = m.To
 	b.ledger.PutMachine(next)
 }
-
-// Score measures the cluster's imbalance: the standard deviation of server utilization in
-// percentage points, summed over CPU, memory and disk.
-func Score(loads []placement.Load) (score float64) {
-	for _, of := range []func(*placement.Load) float64{
-		func(l *placement.Load) float64 { return l.CPUs },
-		func(l *placement.Load) float64 { return l.Memory },
-		func(l *placement.Load) float64 { return l.Disk },
-	} {
-		score += 100 * deviation(loads, of)
-	}
-	return score
-}

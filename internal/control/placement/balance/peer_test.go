@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/placement"
 )
 
 // BenchmarkPeers balances simulated clusters and compares the result with Ganeti's hbal (Debian's
@@ -28,13 +29,13 @@ func BenchmarkPeers(b *testing.B) {
 	for _, c := range []struct{ servers, added, each int }{{3, 2, 8}, {20, 0, 10}, {20, 5, 10}} {
 		b.Run(fmt.Sprintf("%d+%d", c.servers, c.added), func(b *testing.B) {
 			w := comparisonCluster(c.servers, c.added, c.each)
-			before := Score(w.ledger().Loads())
+			before := w.peerScore()
 			theirs, moves := w.hbal(b, hbal)
 			b.Logf("| %d servers, %d added | %.1f | | |", c.servers, c.added, before)
-			b.Logf("| … hbal | %.1f | %d machines, %d replicas | %s |", Score(theirs.ledger().Loads()), moves.machines, moves.replicas, size(moves.bytes))
+			b.Logf("| … hbal | %.1f | %d machines, %d replicas | %s |", theirs.peerScore(), moves.machines, moves.replicas, size(moves.bytes))
 			their := comparisonCluster(c.servers, c.added, c.each)
 			moved := their.proxmox()
-			b.Logf("| … Proxmox | %.1f | %d machines | |", Score(their.ledger().Loads()), moved)
+			b.Logf("| … Proxmox | %.1f | %d machines | |", their.peerScore(), moved)
 			var own moveCost
 			for {
 				found := Find(w.ledger(), all(10))
@@ -46,7 +47,7 @@ func BenchmarkPeers(b *testing.B) {
 					own.add(m)
 				}
 			}
-			b.Logf("| … Argon | %.1f | %d machines, %d replicas | %s |", Score(w.ledger().Loads()), own.machines, own.replicas, size(own.bytes))
+			b.Logf("| … Argon | %.1f | %d machines, %d replicas | %s |", w.peerScore(), own.machines, own.replicas, size(own.bytes))
 			b.ReportMetric(0, "ns/op")
 		})
 	}
@@ -201,4 +202,15 @@ func (e *moveCost) compare(m *argonv1.Machine, v *argonv1.Volume, primary, secon
 		e.machines++
 		e.bytes += m.GetSpec().GetMemoryBytes()
 	}
+}
+
+// peerScore sums the standard deviations of the utilizations that the other balancers consider too.
+func (w testCluster) peerScore() float64 {
+	var cpus, memory, disk []placement.Load
+	for _, l := range w.ledger().Loads() {
+		cpus = append(cpus, placement.Load{Runs: true, CPUs: l.CPUs})
+		memory = append(memory, placement.Load{Runs: true, Memory: l.Memory})
+		disk = append(disk, placement.Load{Runs: true, Disk: l.Disk})
+	}
+	return Score(cpus) + Score(memory) + Score(disk)
 }

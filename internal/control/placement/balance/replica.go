@@ -2,7 +2,6 @@ package balance
 
 import (
 	"cmp"
-	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -137,18 +136,4 @@ func (b *balance) applyReplicaMove(m Move) {
 		}
 	}
 	b.ledger.PutVolume(next)
-}
-
-func deviation(loads []placement.Load, of func(*placement.Load) float64) float64 {
-	var n, sum, squares float64
-	for i := range loads {
-		if l := &loads[i]; l.Runs || l.Keeps {
-			x := of(l)
-			n, sum, squares = n+1, sum+x, squares+x*x
-		}
-	}
-	if n == 0 {
-		return 0
-	}
-	return math.Sqrt(max(0, squares/n-(sum/n)*(sum/n)))
 }

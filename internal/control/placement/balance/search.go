@@ -81,6 +81,7 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 		from := b.loads[i].Server.GetMeta().GetId()
 		switch m, found := b.best(s, from, effort); {
 		case found:
+			m.Effect = b.effectOf(m)
 			b.applyMove(m)
 			moves = append(moves, m)
 			passed[b.indexByID[m.To]] = false // moves off the target may now be worthwhile

@@ -161,6 +161,7 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	}
 	m.Meta.Labels = g.GetMeta().GetLabels()
 	m.InstanceOf.Revision, m.InstanceOf.Concurrent = g.GetRevision(), !g.GetSpec().GetSingleton()
+	m.InstanceOf.NextImageId = ""
 	for _, n := range m.GetSpec().GetNetworks() {
 		i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() })
 		if i >= 0 && len(n.GetAddresses()) == 0 {
@@ -184,8 +185,11 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 			return fmt.Errorf("volume %s does not exist", name)
 		}
 		for user := range st.MachinesOf(volume.GetMeta().GetId()) {
-			if user.GetMeta().GetId() != m.GetMeta().GetId() {
-				return fmt.Errorf("volume %s belongs to %s and cannot be used by this instance", name, user.GetMeta().GetName())
+			if user.GetMeta().GetId() == m.GetMeta().GetId() {
+				continue
+			}
+			if err := checkHandover(st, g, user, name); err != nil {
+				return err
 			}
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, volume.GetMeta().GetId())
@@ -323,6 +327,7 @@ func SameInstances(a, b *argonv1.AppSpec) bool {
 		s.Instances, s.Everywhere, s.AllowMessaging = 0, false, nil
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
 		s.UpdateDeadline, s.OnUpdateFailure = nil, argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
+		s.UpdateOrder, s.DependsOn = argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED, nil
 		for _, v := range s.GetVolumes() {
 			v.SizeBytes, v.Replicas = 0, 0 // Both can change while the volume is mounted.
 		}

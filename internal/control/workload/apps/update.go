@@ -29,13 +29,14 @@ func RollsBack(current, previous *argonv1.AppSpec) bool {
 	return len(current.GetVolumes()) == 0 && len(previous.GetVolumes()) == 0
 }
 
-// RolledBack returns the spec that an app has after a rollback to the previous spec. Four settings
-// keep their current values: the number of instances, singleton mode, the update policy, and the
-// list of apps that may join the messaging group.
+// RolledBack returns the spec that an app has after a rollback to the previous spec. These settings
+// keep their current values: the number of instances, singleton mode, the update policy, the
+// dependencies, and the list of apps that may join the messaging group.
 func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	s := proto.CloneOf(previous)
 	s.Instances, s.Everywhere, s.Singleton = current.GetInstances(), current.GetEverywhere(), current.GetSingleton()
 	s.UpdateDeadline, s.OnUpdateFailure = proto.CloneOf(current.GetUpdateDeadline()), current.GetOnUpdateFailure()
+	s.UpdateOrder, s.DependsOn = current.GetUpdateOrder(), proto.CloneOf(current).GetDependsOn()
 	s.AllowMessaging = slices.Clone(current.GetAllowMessaging())
 	return s
 }

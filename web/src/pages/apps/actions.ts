@@ -15,6 +15,7 @@ import {
 import { exactSize } from "@/lib/format";
 import { lines, match, parsePublishedPorts, parseSize, removedKeys } from "@/lib/parse";
 import { href, leave, navigate, pathOf } from "@/lib/router";
+import { lifecycleFields, parseHealthCheck, parseLifecycle } from "@/pages/apps/lifecycle";
 import { parseRuntimeOptions, runtimeFields } from "@/pages/apps/options";
 import { imagesOfFormat } from "@/pages/storage/images";
 
@@ -63,17 +64,6 @@ function parseSecret(line: string) {
   return { variable, name };
 }
 
-function parseHealthCheck(text: string) {
-  if (!text) return undefined;
-  const [httpPort, httpPath, tcpPort] = match(
-    text,
-    /^(?:http:(\d+)(\/.*)|tcp:(\d+))$/,
-    "health check",
-    "http:PORT/PATH or tcp:PORT",
-  );
-  return { port: Number(httpPort ?? tcpPort), httpPath };
-}
-
 export const runApp = (job: boolean) =>
   action(rpc.app.createApp, {
     label: job ? "Run job" : "Run app",
@@ -93,7 +83,7 @@ export const runApp = (job: boolean) =>
       retries: { label: "Retries", type: "number", min: 0, flag: "retries", when: () => job },
       schedule: { label: "Cron schedule (UTC)", flag: "schedule", placeholder: "Run once, now", when: () => job },
       network: networkField,
-      health: { label: "Health check", flag: "health", hint: "http:PORT/PATH or tcp:PORT.", when: () => !job },
+      ...lifecycleFields(job),
       ports: {
         label: "Published ports",
         type: "list",
@@ -119,6 +109,7 @@ export const runApp = (job: boolean) =>
       spec: {
         instances: Number(v.instances),
         singleton: !!v.singleton,
+        ...parseLifecycle(v),
         volumes: lines(v.volumes).map(parseVolume),
         job: job ? { tasks: Number(v.tasks), retries: Number(v.retries), schedule: v.schedule } : undefined,
         template: {
@@ -130,7 +121,7 @@ export const runApp = (job: boolean) =>
             arguments: lines(v.args),
             environment: lines(v.env),
             secrets: lines(v.secrets).map(parseSecret),
-            health: parseHealthCheck(v.health),
+            health: parseHealthCheck(v),
             imageId: await resolveImage(v, submission),
           },
         },

@@ -10,6 +10,7 @@ import { type Choice } from "@/lib/action";
 import { bytes, count } from "@/lib/format";
 import { param, pathOf } from "@/lib/router";
 import { appActions, appMenu, rollBackApp } from "@/pages/apps/actions";
+import { dependencyName, probeName } from "@/pages/apps/lifecycle";
 import { appState } from "@/pages/apps/list";
 import { runtimeFacts } from "@/pages/apps/options";
 import { ObjectEvents } from "@/pages/events";
@@ -39,6 +40,7 @@ function Instances({ app }: Props) {
             Project: app.project,
             Revision: revision,
             "Memory limit": bytes(spec?.template?.memoryBytes),
+            "Depends on": <Tags items={spec?.dependsOn.map(dependencyName) ?? []} />,
             ...(spec?.job
               ? {
                   Tasks: `${app.view.done} done, ${app.view.failed} failed`,
@@ -47,6 +49,7 @@ function Instances({ app }: Props) {
                 }
               : {
                   Healthy: `${app.view.healthy} of ${app.view.desired}`,
+                  "Health check": probeName(app.view),
                   "Published ports": <Tags items={portNames(spec?.template?.ports)} />,
                 }),
             ...runtimeFacts(spec?.template?.container),
@@ -64,6 +67,7 @@ function Instances({ app }: Props) {
           col.text("Starts", (i) => i.machine?.status?.starts, 75),
           col.text("Address", (i) => machineAddresses(i.machine)[0]),
           col.text("Detail", (i) => i.machine?.instanceOf?.result?.description || i.machine?.status?.reason),
+          col.text("Last failure", (i) => i.machine?.status?.lastFailure),
         ]}
       />
       <WorkloadCharts of={app} />
@@ -157,17 +161,17 @@ function Revisions({ app }: Props) {
 export function AppPage({ project, name }: { project: string; name: string }) {
   const app = live.app.find(name, project);
   if (!app) return <NotFound what={`App ${name}`} />;
-  const { revision, updating, problem } = app.record;
+  const { revision, updating, problem, waitingFor } = app.record;
   const updated = app.view.instances.filter(
     (i) => i.machine?.instanceOf?.revision === revision && machineState(i.machine) === "running",
   ).length;
   return (
     <Page title={name} parent={["Apps", "/apps"]} state={appState(app)} actions={appActions(app)} menu={appMenu(app)}>
-      <Notices items={[problem]} />
+      <Notices items={[problem, waitingFor && `Waiting for ${waitingFor}.`]} />
       {updating && (
         <Card title={`Rolling update to revision ${revision}`}>
           <ProgressBar
-            label={`${updated} of ${count(app.view.desired, "instance")}`}
+            label={`${Math.min(updated, app.view.desired)} of ${count(app.view.desired, "instance")}`}
             done={updated}
             total={app.view.desired}
           />

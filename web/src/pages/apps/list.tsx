@@ -13,6 +13,7 @@ export function appState({ record, view }: Live<"app">): string {
   if (record.desired === DesiredState.REMOVED) return "removing";
   if (record.spec?.job && record.runEnded) return view.failed ? "failed" : "succeeded";
   if (record.desired === DesiredState.STOPPED) return "stopped";
+  if (record.waitingFor) return "pending";
   if (record.spec?.job) return record.run ? "running" : "scheduled";
   if (record.updatePaused) return "paused";
   if (record.updating) return "updating";
@@ -38,7 +39,7 @@ function Apps({ jobs }: { jobs: boolean }) {
           ? col.text("Schedule", (a) => a.record.spec?.job?.schedule)
           : col.tags("Ports", (a) => portNames(a.record.spec?.template?.ports)),
         jobs && col.time("Next run", (a) => a.view.nextRun),
-        col.text("Problem", (a) => a.record.problem),
+        col.text("Problem", (a) => (a.record.waitingFor ? `waiting for ${a.record.waitingFor}` : a.record.problem)),
       ]}
     />
   );

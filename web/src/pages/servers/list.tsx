@@ -83,11 +83,18 @@ function Rebalancing() {
           col.text("From", (m) => m.fromServerName),
           col.text("To", (m) => m.toServerName),
           col.size("Data", (m) => m.bytes),
-          col.text("Note", (m) => m.skipReason || m.violatedRule),
+          col.text("Improves", (m) => m.violatedRule || m.improves.replace("_", " ")),
+          col.text("On source", (m) => utilizationChange(m.fromBefore, m.fromAfter)),
+          col.text("On target", (m) => utilizationChange(m.toBefore, m.toAfter)),
+          col.text("Note", (m) => m.skipReason),
         ]}
       />
     </>
   );
+}
+
+function utilizationChange(before: number, after: number): string {
+  return before === after ? "" : `${Math.round(100 * before)} → ${Math.round(100 * after)} %`;
 }
 
 function Prediction({ of: { before, after, copiedBytes, waiting, volumes } }: { of: SimulateResponse }) {

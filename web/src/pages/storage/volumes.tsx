@@ -100,6 +100,19 @@ function volumeActions(volume: Live<"volume">): Actions {
       },
       request: (v) => ({ name, replicas: Number(v.replicas), deletionProtection: !!v.protect }),
     }),
+    action(rpc.volume.cloneVolume, {
+      ...on(volume, "Clone", "volume clone"),
+      fields: { name: nameField, linked: { label: "Linked clone", type: "checkbox", flag: "linked" } },
+      command: (v) => ["volume", "clone", name, v.name || "NEWNAME"],
+      request: (v) => ({ name, clone: v.name, linked: !!v.linked }),
+    }),
+    action(rpc.volume.setVolume, {
+      ...on(volume, "Rename", "volume rename"),
+      fields: { name: nameField },
+      command: (v) => ["volume", "rename", name, v.name || "NEWNAME"],
+      request: (v) => ({ name, newName: v.name }),
+      done: () => leave(pathOf("volumes", volume), "/storage"),
+    }),
     action(rpc.volume.scrubVolume, { ...on(volume, "Scrub", "volume scrub"), immediate: true }),
     action(rpc.volume.removeVolume, {
       ...removal(volume, "volume", `All data on this ${bytes(record.sizeBytes)} volume is lost.`),

@@ -1,0 +1,119 @@
+package appops
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file validates health checks, the update order, dependencies, and volumes that a job shares
+// with another app.
+
+const (
+	maxDependencies  = 64
+	minProbeDuration = time.Millisecond
+	maxProbeDuration = 24 * time.Hour
+)
+
+func checkHealth(st *catalog.State, is ops.Resource, c *argonv1.Container) error {
+	h := c.GetHealth()
+	switch path := h.GetHttpPath(); {
+	case h == nil, proto.Equal(h, &argonv1.HealthCheck{Disabled: true}):
+		return nil
+	case h.GetDisabled():
+		return ops.Invalidf("%s: invalid health check: a disabled check cannot have a probe or options", is)
+	case len(h.GetCommand()) > 0 && (h.GetPort() != 0 || path != ""):
+		return ops.Invalidf("%s: invalid health check (want only one of HTTP, port or command)", is)
+	case len(h.GetCommand()) > 0 && h.GetCommand()[0] == "":
+		return ops.Invalidf("%s: invalid health check: the command is empty", is)
+	case h.GetPort() > math.MaxUint16 || path != "" && h.GetPort() == 0:
+		return ops.Invalidf("%s: invalid health check port %d (want 1 to 65535)", is, h.GetPort())
+	case path != "" && !strings.HasPrefix(path, "/"):
+		return ops.Invalidf("%s: invalid health check path %q (want a path that starts with /)", is, path)
+	case !apps.HasProbe(h) && apps.HealthCheck(st, c, false) == nil:
+		return ops.Invalidf("%s: invalid health check: the image has no HEALTHCHECK, so an HTTP, port or command probe is required", is)
+	}
+	check := func(name string, d *durationpb.Duration) error {
+		if v := d.AsDuration(); v != 0 && (v < minProbeDuration || v > maxProbeDuration) {
+			return ops.Invalidf("%s: invalid health check %s %v (want %v to %v)", is, name, v, minProbeDuration, maxProbeDuration)
+		}
+		return nil
+	}
+	return cmp.Or(check("interval", h.GetInterval()), check("timeout", h.GetTimeout()),
+		check("start period", h.GetStartPeriod()), check("start interval", h.GetStartInterval()))
+}
+
+func checkUpdateOrder(_ *catalog.State, g *argonv1.App) error {
+	switch order := g.GetSpec().GetUpdateOrder(); {
+	case !ops.IsKnownEnum(order):
+		return ops.Invalidf("%s: invalid update order %d (want start-first or stop-first)", resourceOf(g), order)
+	case order != argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED && g.GetSpec().GetJob() != nil:
+		return ops.Invalidf("%s: a job has no rolling updates: remove the update order", resourceOf(g))
+	case order == argonv1.UpdateOrder_UPDATE_ORDER_START_FIRST:
+		if err := apps.CheckStartFirst(g.GetSpec()); err != nil {
+			return ops.Invalidf("%s: cannot use the update order start-first: %w", resourceOf(g), err)
+		}
+	}
+	return nil
+}
+
+func checkDependencies(st *catalog.State, g *argonv1.App) error {
+	is, list := resourceOf(g), g.GetSpec().GetDependsOn()
+	if len(list) > maxDependencies {
+		return ops.Invalidf("%s: too many dependencies: %d (limit %d)", is, len(list), maxDependencies)
+	}
+	for i, d := range list {
+		if err := ops.CheckName("dependency", d.GetApp()); err != nil {
+			return err
+		}
+		switch other, exists := ops.ByName(&st.Apps, d.GetApp()); {
+		case listsApp(list[:i], d.GetApp()):
+			return ops.Invalidf("%s: dependency %s is listed twice", is, d.GetApp())
+		case !ops.IsKnownEnum(d.GetCondition()):
+			return ops.Invalidf("%s: invalid condition %d for dependency %s (want started, healthy or completed)", is, d.GetCondition(), d.GetApp())
+		case exists && other.GetSpec().GetJob() == nil && d.GetCondition() == argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED:
+			return ops.Invalidf("%s: dependency %s is not a job and never completes: use the condition started or healthy", is, d.GetApp())
+		}
+	}
+	if cycle := apps.DependencyCycle(st, g); cycle != nil {
+		return ops.Invalidf("%s: dependency cycle: %s", is, strings.Join(cycle, " -> "))
+	}
+	return nil
+}
+
+func listsApp(list []*argonv1.AppDependency, name string) bool {
+	return slices.ContainsFunc(list, func(d *argonv1.AppDependency) bool { return d.GetApp() == name })
+}
+
+// checkVolumeUser returns an error if an app cannot get a volume from its current user, which may
+// be nil. Any number of jobs and one other app can take turns in using a volume.
+func checkVolumeUser(st *catalog.State, g *argonv1.App, volume string, user *argonv1.Machine) error {
+	is, id, job := resourceOf(g), g.GetMeta().GetId(), g.GetSpec().GetJob()
+	switch owner := st.Apps.Get(user.GetInstanceOf().GetAppId()); {
+	case user == nil || user.GetInstanceOf().GetAppId() == id:
+	case !apps.MayShareVolumes(g, owner):
+		return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, volume, volumeops.DescribeOwner(user))
+	case job == nil:
+		for _, other := range apps.Mounting(st, volume) {
+			if other.GetMeta().GetId() != id && !apps.MayShareVolumes(g, other) {
+				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, volume, resourceOf(other))
+			}
+		}
+	case st.Apps.Has(id) || job.GetSchedule() != "" || listsApp(owner.GetSpec().GetDependsOn(), is.Name):
+		// The job need not run now. Its next run waits for the volume.
+	case owner.GetSpec().GetJob() == nil && owner.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
+		return ops.Errorf(ops.ReasonInUse, "%s: volume %s is in use by %s: stop that app first, or use a clone of the volume", is, volume, resourceOf(owner))
+	}
+	return nil
+}

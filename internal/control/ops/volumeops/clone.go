@@ -1,0 +1,85 @@
+package volumeops
+
+import (
+	"cmp"
+	"context"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// CloneVolume creates a volume from a snapshot of another volume, and takes that snapshot first if
+// the request names none. Unless the clone is linked, it is flattened in the background, and a
+// snapshot that was taken for it is then removed.
+func (s Volumes) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeRequest) (*argonv1.CloneVolumeResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(ops.CheckName("volume", req.GetName()), checkNewName(st, req.GetClone())); err != nil {
+		return nil, err
+	}
+	snapshot := req.GetSnapshot()
+	if snapshot == "" {
+		var remove func()
+		if snapshot, remove, err = TemporarySnapshot(ctx, s.Parts, s.Freezer, req.GetName(), "", "clone"); err != nil {
+			return nil, err
+		}
+		defer remove()
+	}
+	err = s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		source, ok := ops.ByName(&st.Volumes, req.GetName())
+		if !ok {
+			return ops.NotFound("volume", req.GetName())
+		}
+		if req.GetLinked() && req.GetSnapshot() == "" {
+			st = WithSnapshotKept(st, source, snapshot)
+		}
+		_, err := PlanCreate(s.Parts, st, txn, CreateOptions{
+			Name: req.GetClone(), Replicas: source.GetDesiredReplicas(), Parent: req.GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(),
+		})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	created, err := s.awaitCreated(ctx, req.GetClone())
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CloneVolumeResponse{Volume: created.GetVolume(), Warnings: created.GetWarnings()}, nil
+}
+
+func checkNewName(st *catalog.State, name string) error {
+	if _, ok := ops.ByName(&st.Volumes, name); ok {
+		return ops.AlreadyExists("volume", name)
+	}
+	return ops.CheckName("volume", name)
+}
+
+// rename changes a volume's name, unless the new name is empty. Machines refer to volumes by ID. Apps
+// refer to them by name, and would replace a renamed volume with an empty one.
+func rename(st *catalog.State, v *argonv1.Volume, to string) error {
+	name := v.GetMeta().GetName()
+	if to == "" || to == name {
+		return nil
+	}
+	what := "rename volume " + name
+	if err := cmp.Or(checkNewName(st, to), CheckNotInternal(st, v, what)); err != nil {
+		return err
+	}
+	if v.GetTemporaryFor() != nil {
+		return ops.Errorf(ops.ReasonBusy, "%s: the volume is being imported", what)
+	}
+	if record.IsContainer(MachineUsing(st, v)) {
+		return CheckFree(st, v, what)
+	}
+	if users := apps.Mounting(st, name); len(users) > 0 {
+		return ops.Errorf(ops.ReasonInUse, "%s: app %s mounts the volume by name: remove the app first, or update it without the volume", what, users[0].GetMeta().GetName())
+	}
+	v.Meta.Name = to
+	return nil
+}

@@ -1,0 +1,41 @@
+package network
+
+import (
+	"context"
+	"net"
+	"slices"
+	"time"
+)
+
+const (
+	// backendWait is how long a new connection waits for a backend that is starting.
+	backendWait          = 5 * time.Second
+	backendRetryInterval = 100 * time.Millisecond
+)
+
+// awaitBackend is like dialBackend, but retries for up to backendWait if a backend is starting.
+func (l *listener) awaitBackend(ctx context.Context) (_ context.Context, guest net.Conn, end func()) {
+	// An instance without a health check stops counting as starting just before it listens, so a
+	// connection that has begun to wait keeps waiting.
+	wait, deadline := l.anyStarting(), time.Now().Add(backendWait)
+	for {
+		connCtx, guest, end := l.dialBackend(ctx)
+		if guest != nil {
+			return connCtx, guest, end
+		}
+		if wait = wait || l.anyStarting(); !wait || time.Now().After(deadline) {
+			return nil, nil, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, nil, nil
+		case <-time.After(backendRetryInterval):
+		}
+	}
+}
+
+func (l *listener) anyStarting() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.pubs, func(p Publication) bool { return p.Starting })
+}
